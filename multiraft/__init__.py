@@ -39,9 +39,10 @@ else:
         if not name.startswith("_"):
             if find_spec(f"{__name__}.{name}") is not None:  # a module, which may need none of the others
                 return import_module(f"{__name__}.{name}")
-            globals().update(_public())
-            if name in globals():
-                return globals()[name]
+            for module in ("public_shared", "public"):
+                globals().update(_public(module))
+                if name in globals():
+                    return globals()[name]
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:
@@ -55,13 +56,13 @@ else:
         except metadata.PackageNotFoundError:  # a checkout that is not installed
             return "unknown"
 
-    def _public() -> dict[str, Any]:
+    def _public(module: str = "public") -> dict[str, Any]:
         from importlib import import_module
         from types import ModuleType
 
         if _UNSUPPORTED:
             raise ImportError(_UNSUPPORTED)
-        names = vars(import_module("multiraft.public"))
+        names = vars(import_module(f"{__name__}.{module}"))
         return {
             name: value
             for name, value in names.items()

@@ -55,6 +55,10 @@ class WatchConflict(Conflict):
     """The `Conflict` that is raised when a watched key has changed."""
 
 
+class Restart(Conflict):
+    """The attempt can never commit, but another one can."""
+
+
 class TransactionTooLarge(MultiraftError):
     """A call, batch or transaction is over a size limit. The message names the limit."""
 

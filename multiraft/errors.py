@@ -321,3 +321,15 @@ class LogUnavailable(MultiraftError):
 
 class SnapshotUnavailable(MultiraftError):
     """The state or its snapshot is temporarily unavailable. Retry later."""
+
+
+NOT_HERE: Final = (
+    GroupNotFound,
+    MemberRemoved,
+    GroupFailed,
+    StateMachineFailed,
+    StorageFailed,
+    HostClosed,
+)
+"""Why a group does nothing on one host, which says nothing about others. Unless the same exception is an
+`OutcomeUnknown`, what was asked was certainly not done."""

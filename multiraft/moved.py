@@ -24,6 +24,7 @@ MOVED = {
     "multiraft.ranges.requests.scans": "multiraft.ranges.reads.scans",
     "multiraft.ranges.scans": "multiraft.ranges.reads.scans",
     "multiraft.ranges.values": "multiraft.values",
+    "multiraft.served.client": "multiraft.cluster.client",
 }
 
 

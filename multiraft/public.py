@@ -1,41 +1,6 @@
 """The names that programs use. `import multiraft` offers each of them."""
 
 from multiraft.admin.open import open_host as open_host
-from multiraft.config import HostConfig as HostConfig
-from multiraft.config import TlsConfig as TlsConfig
-from multiraft.config import load_config as load_config
-from multiraft.errors import AddressInUse as AddressInUse
-from multiraft.errors import ClusterMismatch as ClusterMismatch
-from multiraft.errors import ConfigError as ConfigError
-from multiraft.errors import CorruptRecord as CorruptRecord
-from multiraft.errors import DataDirInUse as DataDirInUse
-from multiraft.errors import EntriesCompacted as EntriesCompacted
-from multiraft.errors import GroupExists as GroupExists
-from multiraft.errors import GroupFailed as GroupFailed
-from multiraft.errors import GroupMerged as GroupMerged
-from multiraft.errors import GroupNotFound as GroupNotFound
-from multiraft.errors import HostClosed as HostClosed
-from multiraft.errors import HostUnreachable as HostUnreachable
-from multiraft.errors import IdempotencyError as IdempotencyError
-from multiraft.errors import LaterVersion as LaterVersion
-from multiraft.errors import MemberForgotten as MemberForgotten
-from multiraft.errors import MemberRemoved as MemberRemoved
-from multiraft.errors import MembershipRejected as MembershipRejected
-from multiraft.errors import MultiraftError as MultiraftError
-from multiraft.errors import NoLeader as NoLeader
-from multiraft.errors import NoSuchRange as NoSuchRange
-from multiraft.errors import NotLeader as NotLeader
-from multiraft.errors import NotMember as NotMember
-from multiraft.errors import OutcomeUnknown as OutcomeUnknown
-from multiraft.errors import ProposalDropped as ProposalDropped
-from multiraft.errors import ProposalTooLarge as ProposalTooLarge
-from multiraft.errors import RangeChanged as RangeChanged
-from multiraft.errors import SnapshotInvalid as SnapshotInvalid
-from multiraft.errors import SnapshotUnavailable as SnapshotUnavailable
-from multiraft.errors import StateMachineFailed as StateMachineFailed
-from multiraft.errors import StorageFailed as StorageFailed
-from multiraft.errors import StorageFull as StorageFull
-from multiraft.errors import TransferFailed as TransferFailed
 from multiraft.events import Event as Event
 from multiraft.events import EventReader as EventReader
 from multiraft.events import EventsMissed as EventsMissed
@@ -60,7 +25,7 @@ from multiraft.groups.group import Group as Group
 from multiraft.host.host import Host as Host
 from multiraft.host.host import HostStatistics as HostStatistics
 from multiraft.interfaces import StateMachine as StateMachine
-from multiraft.logs import log_to_stderr as log_to_stderr
+from multiraft.public_shared import *  # noqa: F403 - all of them, by design
 from multiraft.statistics import Durations as Durations
 from multiraft.statistics import Timings as Timings
 from multiraft.status import CheckResult as CheckResult
@@ -76,10 +41,3 @@ from multiraft.status import StagingStatus as StagingStatus
 from multiraft.status import StoppedReplica as StoppedReplica
 from multiraft.status import Trouble as Trouble
 from multiraft.status import TroubleRange as TroubleRange
-from multiraft.types import Entry as Entry
-from multiraft.types import KeyRange as KeyRange
-from multiraft.types import Member as Member
-from multiraft.types import ReadMode as ReadMode
-from multiraft.types import Receipt as Receipt
-from multiraft.types import RecoveryMode as RecoveryMode
-from multiraft.types import Role as Role

@@ -10,8 +10,8 @@ from unittest.mock import patch
 import multiraft
 from multiraft import EventReader, Group, Host, errors
 from multiraft.cluster import Cluster
+from multiraft.cluster.client import ClusterClient
 from multiraft.ranges import Database, Fields, Item, Pipeline, Snapshot, Transaction
-from multiraft.served.client import ClusterClient
 
 ENGINE = (Host, Group)
 CLUSTER = (Cluster,)

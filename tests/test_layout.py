@@ -81,6 +81,25 @@ def test_a_module_is_had_without_all_others() -> None:
     assert done.stdout == "multiraft.counts False\n"
 
 
+@pytest.mark.parametrize(
+    "names",
+    [
+        "multiraft import OutcomeUnknown, TlsConfig",
+        "multiraft.cluster import ClusterClient, NoSuchRange, connect_cluster",
+        "multiraft.ranges import Abort, Database, Item, Lock, Page, Seen, Transaction, connect, function",
+        "multiraft.aio import connect, connect_cluster",
+        "multiraft.sync import connect, connect_cluster, timeout",
+        "multiraft.client import Client",
+    ],
+)
+def test_a_client_loads_no_host(names):
+    program = f"import sys; from {names}; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    (contract,) = [each for each in contracts if each["name"] == "A client imports no host"]
+    assert set(contract["forbidden_modules"]).intersection(loaded.stdout.split()) == set()
+
+
 def test_imported_libraries_are_declared_and_declared_ones_are_imported():
     def names(requirements):
         return {re.match(r"[\w.-]+", each)[0].lower().replace("_", "-") for each in requirements}
@@ -109,6 +128,10 @@ def test_imported_libraries_are_declared_and_declared_ones_are_imported():
         "cluster.site.Site",
         "ranges.remote.client.connect",
         "ranges.remote.server.serve_clients",
+        "ranges.model.errors.Abort",
+        "ranges.model.values.Refused",
+        "ranges.reads.scans.Page",
+        "ranges.requests.request.Seen",
         "ranges.requests.scans.Page",
     ],
 )

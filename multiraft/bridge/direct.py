@@ -1,4 +1,4 @@
-"""What a connected database has in place of a `Portal`: its calls run in the caller's own thread."""
+"""What a client has in place of a `Portal`: its calls run in the caller's own thread."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Generic, TypeVar
 from weakref import WeakSet
 
 from multiraft.bridge.drivers import AsyncioDriver, BlockingDriver, time_left_s
 from multiraft.errors import HostClosed
-from multiraft.ranges.database import Database
-from multiraft.ranges.remote.client.client import RemoteBackend
-from multiraft.ranges.remote.client.driver import Semaphore
-from multiraft.ranges.remote.client.hosts import Hosts
-from multiraft.ranges.remote.client.link import Remote
+from multiraft.remote.driver import Driver, Semaphore
+from multiraft.remote.hosts import Hosts
+from multiraft.remote.settings import Remote
 
-_open: WeakSet[Direct] = WeakSet()
+H = TypeVar("H", bound=Hosts)
+
+_open: WeakSet[Direct[Any]] = WeakSet()
 
 
-class Direct:
-    def __init__(self, remote: Remote) -> None:
-        self.remote, self.database = remote, Database(RemoteBackend(remote, self.hosts))
+class Direct(Generic[H]):
+    def __init__(self, remote: Remote, make_hosts: Callable[[Remote, Driver], H]) -> None:
+        self.remote, self._make_hosts = remote, make_hosts
         self.is_closed = self.is_forked = False
         _open.add(self)
 
-    def hosts(self) -> Hosts:
+    def hosts(self) -> H:
         raise NotImplementedError
 
     def evaluate(self, function: Callable[[], Any]) -> Any:
@@ -45,14 +45,14 @@ class Direct:
             raise HostClosed("already closed: the `with` block has ended")
 
 
-class AsyncioDirect(Direct):
+class AsyncioDirect(Direct[H]):
     """Each event loop that makes calls has its own connections."""
 
-    def __init__(self, remote: Remote) -> None:
-        super().__init__(remote)
-        self._hosts: dict[asyncio.AbstractEventLoop, Hosts] = {}
+    def __init__(self, remote: Remote, make_hosts: Callable[[Remote, Driver], H]) -> None:
+        super().__init__(remote, make_hosts)
+        self._hosts: dict[asyncio.AbstractEventLoop, H] = {}
 
-    def hosts(self) -> Hosts:
+    def hosts(self) -> H:
         loop = asyncio.get_running_loop()
         hosts = self._hosts.get(loop)
         if hosts is None or self.is_closed:
@@ -60,7 +60,7 @@ class AsyncioDirect(Direct):
             for other in [*self._hosts]:
                 if other.is_closed():
                     self._close(other)
-            hosts = self._hosts[loop] = Hosts(self.remote, AsyncioDriver(loop))
+            hosts = self._hosts[loop] = self._make_hosts(self.remote, AsyncioDriver(loop))
         return hosts
 
     def lock(self) -> asyncio.Lock:
@@ -82,14 +82,14 @@ class AsyncioDirect(Direct):
                 hosts.close()
 
 
-class BlockingDirect(Direct):
-    def __init__(self, remote: Remote) -> None:
-        super().__init__(remote)
+class BlockingDirect(Direct[H]):
+    def __init__(self, remote: Remote, make_hosts: Callable[[Remote, Driver], H]) -> None:
+        super().__init__(remote, make_hosts)
         self.driver = BlockingDriver()
-        self._hosts = Hosts(remote, self.driver)
+        self._hosts = make_hosts(remote, self.driver)
         self.driver.on_interrupt = self._hosts.reset
 
-    def hosts(self) -> Hosts:
+    def hosts(self) -> H:
         return self._hosts
 
     def lock(self) -> Semaphore:

@@ -1,4 +1,4 @@
-"""The client's drivers for asyncio and for blocking code. See `ranges/remote/client/driver.py`."""
+"""The client's drivers for asyncio and for blocking code. See `remote/driver.py`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from multiraft.ranges.backend import Job
-from multiraft.ranges.remote.client.driver import Callback, Signal
+from multiraft.remote.driver import Callback, Job, Signal
 
 R = TypeVar("R")
 

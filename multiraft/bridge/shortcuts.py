@@ -6,14 +6,15 @@ A shortcut takes a waiter and the call's positional arguments, and returns False
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from multiraft.cluster.routing.batching import Waiter
-from multiraft.groups.group import Group
 from multiraft.ranges.database import Database
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT
 from multiraft.ranges.model.limits import check_bytes, check_key
+
+if TYPE_CHECKING:
+    from multiraft.cluster.routing.batching import Waiter
 
 
 class _OnlyResult:
@@ -49,16 +50,8 @@ def call(waiter: Waiter, db: Database, *invocation: Any) -> bool:
     return _submit(waiter, db, made, db._catalog.writes([made]))
 
 
-def propose(waiter: Any, group: Group, data: bytes) -> bool:
-    if group.leader is None:  # only a task withdraws its proposal when it is cancelled
-        return False
-    group.start_proposal(data, waiter)
-    return True
-
-
 SHORTCUTS: Final[dict[object, Callable[..., bool]]] = {
     Database.get: get,
     Database.put: put,
     Database.call: call,
-    Group.propose: propose,
 }

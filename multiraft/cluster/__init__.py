@@ -4,7 +4,9 @@
 of them is asked for, as in `multiraft`: the command line knows a module here, and none of the engine.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from multiraft.lazy import lazy_names
 
 __all__ = [
     "FIRST_GROUP",
@@ -23,21 +25,14 @@ __all__ = [
     "open_cluster",
     "open_node",
 ]
-_MODULES = {
-    "BootstrapState": "bootstrap.state",
-    "Dismissed": "bootstrap.dismissal",
-    "FIRST_GROUP": "model.partition",
-    "GROUPS_MAX": "model.partition",
-    "NoSuchRange": "control.provisioning",
-    "Ranges": "model.partition",
-    "Site": "model.site",
-}
 
 if TYPE_CHECKING:
     from multiraft.cluster.bootstrap.dismissal import Dismissed as Dismissed
     from multiraft.cluster.bootstrap.node import Node as Node
     from multiraft.cluster.bootstrap.peers import PeersConfig as PeersConfig
     from multiraft.cluster.bootstrap.state import BootstrapState as BootstrapState
+    from multiraft.cluster.client import ClusterClient as ClusterClient
+    from multiraft.cluster.client import connect_cluster as connect_cluster
     from multiraft.cluster.cluster import Cluster as Cluster
     from multiraft.cluster.model.config import ClusterConfig as ClusterConfig
     from multiraft.cluster.model.partition import FIRST_GROUP as FIRST_GROUP
@@ -47,18 +42,17 @@ if TYPE_CHECKING:
     from multiraft.cluster.open import open_cluster as open_cluster
     from multiraft.cluster.open import open_node as open_node
     from multiraft.errors import NoSuchRange as NoSuchRange
-    from multiraft.served.client import ClusterClient as ClusterClient
-    from multiraft.served.client import connect_cluster as connect_cluster
 else:
-
-    def __getattr__(name: str) -> Any:
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from importlib import import_module
-
-        if name in (
-            "ClusterClient",
-            "connect_cluster",
-        ):  # only offered here: no module of this package uses them
-            return getattr(import_module("multiraft.served.client"), name)
-        return getattr(import_module(f"{__name__}.{_MODULES.get(name, 'open')}"), name)
+    __getattr__, __dir__ = lazy_names(
+        __name__,
+        {
+            "multiraft.errors": "NoSuchRange",
+            ".bootstrap.dismissal": "Dismissed",
+            ".bootstrap.state": "BootstrapState",
+            ".client": "ClusterClient connect_cluster",
+            ".model.config": "ClusterConfig",
+            ".model.partition": "FIRST_GROUP GROUPS_MAX Ranges",
+            ".model.site": "Site",
+            ".open": "Cluster Node PeersConfig open_cluster open_node",
+        },
+    )

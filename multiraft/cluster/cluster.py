@@ -26,6 +26,7 @@ from multiraft.cluster.model.settings import PROTOCOLS, Settings
 from multiraft.cluster.model.table import HostRow, HostState
 from multiraft.cluster.planning.status import ClusterStatus, incomplete_ranges
 from multiraft.cluster.range_list import RangeList
+from multiraft.cluster.routing.parts import ask_range, probable_end
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.verbs import (
     PROGRAM_VERBS,
@@ -37,12 +38,13 @@ from multiraft.cluster.routing.verbs import (
 )
 from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.scans import Part as Part
-from multiraft.cluster.scans import Parts, ask_range, probable_end
+from multiraft.cluster.scans import Parts
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.cluster.survey import Survey
-from multiraft.cluster.tailing import ENTRIES, RangeEntries, Tailing
+from multiraft.cluster.tailing import ENTRIES, Tailing
 from multiraft.config import dialable
+from multiraft.entries import RangeEntries
 from multiraft.errors import (
     HostClosed,
     MembershipRejected,

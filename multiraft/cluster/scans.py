@@ -8,9 +8,7 @@ from typing import Any, Self
 import attrs
 
 from multiraft.cluster.model.arguments import check_bytes
-from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.wire import plain
-from multiraft.errors import NoSuchRange
 
 
 @attrs.frozen
@@ -25,7 +23,7 @@ class Part:
 
 
 class Parts:
-    """A cancelled or failed step can be repeated. The callables are those below, with a way to a router."""
+    """A cancelled or failed step can be repeated. The callables reach `ask_range` and `probable_end`."""
 
     def __init__(
         self,
@@ -72,18 +70,3 @@ class Parts:
 
 def _lower(one: bytes | None, other: bytes | None) -> bytes | None:
     return other if one is None or (other is not None and other < one) else one
-
-
-async def ask_range(router: Router, key: bytes, request: Any) -> Sequence[Any]:
-    """The end of the key's range, and its answer. Without a range, only where the next one starts."""
-    try:
-        return [*await router.at_key(key, "query", [key, request, False, True], again=True)]
-    except NoSuchRange:
-        if (gap := router.table.allocation.gap_at(key)) is None:
-            raise
-        return [gap.end]
-
-
-async def probable_end(router: Router, key: bytes) -> bytes | None:
-    row = router.find(key)
-    return row.key_range.end if row is not None and key in row.key_range else None

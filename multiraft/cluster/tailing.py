@@ -6,10 +6,8 @@ arrived after their key was split off.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
-import attrs
 import trio
 
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
@@ -17,13 +15,20 @@ from multiraft.cluster.machine.pages import read_page
 from multiraft.cluster.machine.standing import key_range, present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
-from multiraft.cluster.routing.wire import NOT_HERE
-from multiraft.errors import EntriesCompacted, HostClosed, MembershipRejected, NoLeader, RangeChanged
+from multiraft.entries import RangeEntry as RangeEntry  # its module in earlier releases
+from multiraft.errors import (
+    NOT_HERE,
+    EntriesCompacted,
+    HostClosed,
+    MembershipRejected,
+    NoLeader,
+    RangeChanged,
+)
 from multiraft.groups.group import Group
-from multiraft.groups.tail import EntryReader, Tail
+from multiraft.groups.tail import Tail
 from multiraft.groups.unions import Unite
 from multiraft.protocols import TAILING_PROTOCOL
-from multiraft.types import Entry, GroupId, Index
+from multiraft.types import GroupId, Index
 
 ENTRIES: Final = "entries"
 POLL_S: Final = 5.0
@@ -32,16 +37,6 @@ POLLS_MAX: Final = 1024
 hosts, so further readers ask every `PAUSE_S` instead."""
 PAUSE_S: Final = 0.5
 PAGE, COMPACTED, CHANGED = range(3)
-
-Poll = Callable[[bytes, Index, GroupId | None], Awaitable[tuple[GroupId, Any, Index]]]
-
-
-@attrs.define
-class RangeEntry(Entry):
-    """A proposal from `Cluster.entries`, with the key that it was proposed for and its group's id."""
-
-    key: bytes
-    group: GroupId
 
 
 class _Request(NamedTuple):
@@ -165,16 +160,3 @@ def _check_position(group: Group, tail: Tail, request: _Request) -> None:
     if request.after > group.applied:
         why = f"group {group.id} has no index {request.after}: the range may have been merged or dropped"
         raise RangeChanged(why, group.id, None)
-
-
-class RangeEntries(EntryReader[RangeEntry]):
-    """See `Cluster.entries`."""
-
-    def __init__(self, poll: Poll, key: bytes, after: Index, group: GroupId | None) -> None:
-        super().__init__(after)
-        self._poll, self._key, self._group = poll, key, group
-
-    async def _read(self) -> tuple[list[RangeEntry], Index]:
-        group, rows, reached = await self._poll(self._key, self._after, self._group)
-        self._group = group
-        return [RangeEntry(index, term, data, key, group) for index, term, data, key in rows], reached

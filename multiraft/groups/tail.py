@@ -6,13 +6,12 @@ work of the group, which can therefore quiesce.
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 
+from multiraft.entries import EntryReader
 from multiraft.errors import EntriesCompacted, MembershipRejected, RangeChanged
 from multiraft.groups.halves import Split
 from multiraft.groups.members import Change
@@ -27,7 +26,6 @@ PAGE_BYTES: Final = 256 << 10
 PAGE_ENTRIES: Final = 1024
 
 Mark = Split | Unite | Freeze | Thaw
-E = TypeVar("E", bound=Entry)
 
 
 class Tail:
@@ -108,39 +106,6 @@ class Tail:
             if run.origin and not run.kind
             for index, data in enumerate(run.decoded(), run.first)
         ], runs[-1].last
-
-
-class EntryReader(ABC, Generic[E]):
-    """An iterator that needs no closing, and loses nothing when a wait is cancelled."""
-
-    def __init__(self, after: Index) -> None:
-        if isinstance(after, bool) or not isinstance(after, int):
-            raise TypeError(f"after must be an entry's index or 0, not {type(after).__name__}")
-        if not 0 <= after < 1 << 63:
-            raise ValueError(f"after must be an entry's index or 0, not {after}")
-        self._after = max(after, 1)  # a log begins after index 1
-        self._page: deque[E] = deque()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> E:
-        await self._checkpoint()
-        while not self._page:
-            page, self._after = await self._read()
-            self._page.extend(page)
-        return self._page.popleft()
-
-    async def _checkpoint(self) -> None:
-        await trio.lowlevel.checkpoint()
-
-    def take(self) -> list[E]:
-        """Return the entries that are already fetched, without waiting."""
-        page, self._page = self._page, deque()
-        return [*page]
-
-    @abstractmethod
-    async def _read(self) -> tuple[list[E], Index]: ...
 
 
 class GroupEntries(EntryReader[Entry]):

@@ -26,19 +26,20 @@ if TYPE_CHECKING:
         UpgradeInProgress,
         WatchConflict,
     )
-    from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
+    from multiraft.ranges.database import Database, DatabaseStatistics
     from multiraft.ranges.everyday.lock import Lock
     from multiraft.ranges.everyday.snapshot import Snapshot
     from multiraft.ranges.feeds.change import Change, ChangePage
     from multiraft.ranges.legacy.claims import StoreState
+    from multiraft.ranges.model.calls import Seen
     from multiraft.ranges.model.functions import Function, function
     from multiraft.ranges.model.item import Fields, Item
     from multiraft.ranges.model.limits import KEY_BYTES_MAX, KEYS_MAX, check_key
+    from multiraft.ranges.model.pages import Page
     from multiraft.ranges.open import open_database
-    from multiraft.ranges.reads.scans import Page
+    from multiraft.ranges.pipeline import Pipeline
     from multiraft.ranges.remote.client.client import connect
     from multiraft.ranges.remote.server.server import serve_clients
-    from multiraft.ranges.requests.request import Seen
     from multiraft.ranges.transactions.transaction import Transaction
     from multiraft.values import Refused
 
@@ -92,19 +93,20 @@ if not TYPE_CHECKING:
                 "WatchConflict"
             ),
             "multiraft.values": "Refused",
-            ".database": "Database DatabaseStatistics Pipeline",
+            ".database": "Database DatabaseStatistics",
             ".everyday.lock": "Lock",
             ".everyday.snapshot": "Snapshot",
             ".feeds.change": "Change ChangePage",
             ".legacy.claims": "StoreState",
+            ".model.calls": "Seen",
             ".model.functions": "Function function",
             ".model.item": "Fields Item",
             ".model.limits": "KEYS_MAX KEY_BYTES_MAX check_key",
+            ".model.pages": "Page",
             ".open": "open_database",
-            ".reads.scans": "Page",
+            ".pipeline": "Pipeline",
             ".remote.client.client": "connect",
             ".remote.server.server": "serve_clients",
-            ".requests.request": "Seen",
             ".transactions.transaction": "Transaction",
         },
     )

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Protocol
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
 from multiraft.ranges.feeds.change import ChangePage
+from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.pages import Page
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.reads.scans import Page
-from multiraft.ranges.requests.request import Seen
-from multiraft.ranges.transactions.coordinator import Body
-from multiraft.ranges.transactions.transaction import Catalog
+from multiraft.ranges.transactions.transaction import Body, Catalog
+from multiraft.remote.driver import Job
 
-Job = Callable[[], Coroutine[Any, Any, None]]
+if TYPE_CHECKING:
+    from multiraft.ranges.local import LocalBackend
 
 
 class Flag(Protocol):
@@ -48,6 +49,10 @@ class TrioFlag:
 
 class Backend(Protocol):
     """`Database` awaits nothing else, so it runs on whichever event loop its backend does."""
+
+    @property
+    def local(self) -> LocalBackend | None:
+        """Itself, if its host runs in this process."""
 
     @property
     def catalog(self) -> Catalog: ...

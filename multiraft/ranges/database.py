@@ -6,34 +6,33 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import cached_property
 from numbers import Real
-from typing import Any, TypeVar, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, cast
 
 import attrs
 
-from multiraft.cluster import Cluster, Node
-from multiraft.cluster.routing.batching import Order, Waiter
 from multiraft.database_errors import AccessDenied
 from multiraft.failover import CLUSTER_HEADER
 from multiraft.ranges.backend import Backend
-from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.everyday.lock import Lock
 from multiraft.ranges.everyday.scan import Scan
 from multiraft.ranges.everyday.snapshot import Snapshot
 from multiraft.ranges.feeds.change import ChangePage
-from multiraft.ranges.local import LocalBackend, token_for
+from multiraft.ranges.model.calls import Invocation, Seen, check_key_count, checked_seen
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
-from multiraft.ranges.model.limits import check_bytes, check_key, checked_keys
+from multiraft.ranges.model.limits import CURSORS, check_bytes, check_key, checked_keys
+from multiraft.ranges.model.pages import PAGE_BYTES, PAGE_ITEMS, Page, checked_span
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
-from multiraft.ranges.reads.scans import PAGE_BYTES, PAGE_ITEMS, Page, checked_span
-from multiraft.ranges.requests.request import Invocation, Request, Seen, check_key_count, checked_seen
-from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.state.rows import SUMS
 from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.stamps import TIME_HEADER
+
+if TYPE_CHECKING:  # a client loads none of them
+    from multiraft.cluster import Cluster, Node
+    from multiraft.ranges.local import LocalBackend
+    from multiraft.ranges.pipeline import Pipeline
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -74,12 +73,12 @@ class Database:
 
     @property
     def _local(self) -> LocalBackend:
-        if not isinstance(self._backend, LocalBackend):
-            raise AttributeError(  # noqa: TRY004 - hasattr() tells the two forms apart
+        if self._backend.local is None:
+            raise AttributeError(  # hasattr() tells the two forms apart
                 "a connected database has no local host; cluster, upgraded, statistics() and pipeline() "
                 "need open_database()"
             )
-        return self._backend
+        return self._backend.local
 
     @cached_property
     def node(self) -> Node:
@@ -344,8 +343,8 @@ class Database:
 
         A key that exists throughout is listed once. A cursor is below 2**32, and valid on any host forever.
         """
-        if not 0 <= cursor < SUMS:
-            raise ValueError(f"a cursor must be between 0 and {SUMS - 1}")
+        if not 0 <= cursor < CURSORS:
+            raise ValueError(f"a cursor must be between 0 and {CURSORS - 1}")
         return await self._backend.list_keys(cursor, count, tag)
 
     async def count(self) -> int:
@@ -408,17 +407,17 @@ class Database:
             Conflict: The ranges kept changing during three pauses.
             BackupFailed: A host was lost during the copy, the disk is full, or `base` has another history.
         """
-        if not isinstance(self._backend, LocalBackend):
+        if self._backend.local is None:
             raise AccessDenied(
                 "a backup needs admin access, which connect() lacks; use `multiraft backup --host`"
             )
-        await write_backup(self.serve_backup, folder, base=base, pause_s=pause_s)
+        await self._local.write_backup(folder, base=base, pause_s=pause_s)
 
     # --- for servers ------------------------------------------------------------------------------
 
     def pipeline(self) -> Pipeline:
         """Return an ordered, callback-based way to send requests, for a server's connection."""
-        return Pipeline(self._local.sender)
+        return self._local.pipeline()
 
     def flush(self) -> None:
         """Send what pipelines have submitted now, instead of at the end of this turn of the event loop."""
@@ -459,66 +458,3 @@ class Database:
             watched.locks,
             watched.oldest_lock_s,
         )
-
-
-class Pipeline:
-    """Requests of one client that does not wait for each result. No request needs a task.
-
-    Requests that share a key take effect in the order of submission, and a slow range does not hold up the
-    others. `waiter.resolve(results)` or `waiter.fail(error)` is called once for each request, perhaps before
-    the method returns. A method that raises, for a bad argument or an unknown function, does not call it.
-    If `resolve` raises, that is logged, and `fail` is called too.
-    """
-
-    __slots__ = ("_order", "_sender")
-
-    def __init__(self, sender: Sender) -> None:
-        self._sender = sender
-        self._order = Order()
-
-    def put(self, key: bytes, value: bytes | None, waiter: Waiter) -> None:
-        """Like `Database.put`; None deletes. It is cheaper than a function call."""
-        key = check_key(key)
-        if type(value) is not bytes and value is not None:
-            value = check_bytes(value, "a value")
-        self._sender.submit(Request(((PUT, key, value),), True, waiter), self._order)
-
-    def put_many(
-        self,
-        writes: Sequence[tuple[bytes, bytes | None]],
-        waiter: Waiter,
-        *,
-        idempotency_key: IdempotencyKey | None = None,
-    ) -> None:
-        """`put` for one or more keys, atomically and within the limits of a batch."""
-        if not writes:
-            raise ValueError("put_many() needs at least one write")
-        calls = [
-            (PUT, check_key(key), None if value is None else check_bytes(value, "a value"))
-            for key, value in writes
-        ]
-        sender, token = self._sender, None
-        if idempotency_key is not None:
-            token = token_for(sender, idempotency_key, calls[0][1], calls)
-        sender.submit(Request(calls, True, waiter, (), token), self._order)
-
-    def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:
-        """Like `Database.batch`, with at least one call or watched key."""
-        peers = self._sender.peers
-        made, seen = [*map(peers.make_call, calls)], checked_seen(watch) if watch else ()
-        self._sender.submit(Request(made, peers.writes(made), waiter, seen), self._order)
-
-    def chain(self, key: bytes) -> bool:
-        """Order the next request, for `key`, after all unfinished ones, whatever their keys.
-
-        Returns False if that is impossible, because they are not all in the key's range.
-        """
-        return self._sender.batcher.chain(self._order, key)
-
-    def pause(self) -> bool:
-        """Hold back unsent chained requests until `resume`. Returns False if writes are already in flight."""
-        return self._sender.batcher.pause(self._order)
-
-    def resume(self) -> None:
-        """End a `pause`, if there is one."""
-        self._sender.batcher.resume(self._order)

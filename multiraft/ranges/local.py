@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -10,42 +11,36 @@ import trio
 
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.errors import ProposalDropped
-from multiraft.ranges.backend import Flag, Job, LockWaiters, TrioFlag
+from multiraft.ranges.backend import Flag, LockWaiters, TrioFlag
+from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.backup.snapshots import SnapshotPins, Snapshots
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
+from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.outcomes import code_of, error_of
-from multiraft.ranges.model.tokens import IdempotencyKey, Token, make_token, stamp_token
+from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.tokens import IdempotencyKey, Token
+from multiraft.ranges.pipeline import Pipeline
 from multiraft.ranges.reads.listing import Listing
 from multiraft.ranges.reads.long_polls import LongPolls
-from multiraft.ranges.reads.scans import Page, read_page
+from multiraft.ranges.reads.scans import read_page
 from multiraft.ranges.reads.waiting import Waiting
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import READ_ONE
-from multiraft.ranges.requests.request import Request, Seen
+from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.transactions.coordinator import Body, Coordinator
+from multiraft.ranges.requests.tokens import token_for
+from multiraft.ranges.transactions.coordinator import Coordinator
+from multiraft.ranges.transactions.steps import Steps
+from multiraft.ranges.transactions.transaction import Body
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
-from multiraft.stamps import stamp_in
+from multiraft.remote.driver import Job
 from multiraft.values import dumps, loads
 
 BOUNDARIES_MAX: Final = 1024
-
-
-def stamped(sender: Sender, anchor: bytes, slot: bytes, time_us: int) -> Token:
-    if not sender.peers.current:
-        raise ProposalDropped("this host does not know yet that all hosts are upgraded")
-    return stamp_token(anchor, slot, time_us)
-
-
-def token_for(sender: Sender, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
-    if anchor and isinstance(key, bytes) and (stamp := stamp_in(key)):
-        return Token(*stamped(sender, anchor, *stamp))  # no `ClientToken`: the HTTP API keeps its limits
-    return make_token(key, anchor, arguments, sender.host.now_ms(), sender.router.settings.idempotency_s)
 
 
 class LocalBackend:
@@ -69,6 +64,9 @@ class LocalBackend:
         self.listing, self.lock_waiters = Listing(sender), LockWaiters()
         polls = LongPolls(sender.replicas)
         self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)
+        # Through these, `Database` and its proxies reach modules that a client must not load.
+        self.local, self.steps, self.pipeline = self, Steps, partial(Pipeline, sender)
+        self.write_backup = partial(write_backup, self.backups.serve)
 
     def group_at(self, key: object) -> int:
         """The group whose share a request uses. Its key need not have been checked yet."""

@@ -1,1 +1,1 @@
-"""Plain state machines for other processes: the calls of `Cluster`, on the database's client and server."""
+"""A host's end of clients' connections, and the service that `connect_cluster` talks to."""

@@ -14,16 +14,17 @@ from quart import Response
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import Node
 from multiraft.cluster.model.arguments import check_bytes, check_range
-from multiraft.cluster.scans import ask_range, probable_end
+from multiraft.cluster.routing.parts import ask_range, probable_end
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
+from multiraft.host.unexpected import contained
 from multiraft.logs import get_logger
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.server.base import CLIENT, UNKNOWN_REQUEST, WAIT_BYTES, BaseService
-from multiraft.ranges.remote.server.connection import TASK_BYTES
-from multiraft.ranges.remote.server.hints import Guide
-from multiraft.ranges.remote.server.server import add_routes, refuse_other_clusters
-from multiraft.ranges.requests.tasks import Tasks
+from multiraft.remote import wire
+from multiraft.remote.driver import Job
+from multiraft.served.base import CLIENT, UNKNOWN_REQUEST, WAIT_BYTES, BaseService
+from multiraft.served.connection import TASK_BYTES
+from multiraft.served.hints import Guide
+from multiraft.served.routes import add_routes, refuse_other_clusters
 
 PAIRS_MAX: Final = 4096
 LOGGED_KEY_BYTES: Final = 200
@@ -36,8 +37,13 @@ async def serving_cluster(
     app: HttpApp, node: Node, refusal: Callable[[], Response | None]
 ) -> AsyncIterator[None]:
     """Add the routes for `connect_cluster` to an app, which is served within the block."""
+
+    def spawn(job: Job) -> None:
+        if not nursery.cancel_scope.cancel_called:
+            nursery.start_soon(contained, job)
+
     async with trio.open_nursery() as nursery:
-        guide = Guide(node.cluster.router, tasks := Tasks(nursery))
+        guide = Guide(node.cluster.router, spawn)
         limit = max(wire.BODY_BYTES_MAX, node.cluster.host.config.max_proposal_bytes + wire.INLINE_BYTES_MAX)
         service = ClusterService(node, guide, node.not_ready, app.memory, limit)
         add_routes(app, wire.CLUSTER_PATH, service, refusal)
@@ -45,8 +51,7 @@ async def serving_cluster(
         try:
             yield
         finally:
-            tasks.closed = True
-        nursery.cancel_scope.cancel()
+            nursery.cancel_scope.cancel()
 
 
 class ClusterService(BaseService):

@@ -12,14 +12,17 @@ from multiraft import stamps
 from multiraft.admin.memory import MemoryBudget
 from multiraft.admin.upgrade import Upgraded
 from multiraft.ranges import Database
-from multiraft.ranges.remote.client import client, hosts, keys, leaders, link, transaction
-from multiraft.ranges.remote.client.client import RemoteBackend, configure
-from multiraft.ranges.remote.client.driver import TrioDriver
-from multiraft.ranges.remote.client.sockets import Response
-from multiraft.ranges.remote.frames import SUBPROTOCOL
-from multiraft.ranges.remote.server import hints
-from multiraft.ranges.remote.server.connection import Connection
+from multiraft.ranges.remote.client import client, keys, transaction
+from multiraft.ranges.remote.client.client import RemoteBackend
+from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.server.service import Service
+from multiraft.remote import hosts, leaders, link
+from multiraft.remote.driver import TrioDriver
+from multiraft.remote.frames import SUBPROTOCOL
+from multiraft.remote.settings import configure
+from multiraft.remote.sockets import Response
+from multiraft.served import hints
+from multiraft.served.connection import Connection
 from multiraft.testing.simulator.world import between
 
 CLIENT = ("10.1.0.1", 1)
@@ -68,7 +71,7 @@ class Network:
         """Returns a database. Its `links` are its `Hosts`."""
         self.serve()
         remote = configure([*map(address_of, processes)], **options)
-        links = hosts.Hosts(remote, _Driver(self.world))
+        links = DatabaseHosts(remote, _Driver(self.world))
         db = Database(RemoteBackend(remote, lambda: links))
         db.links = links
         return db

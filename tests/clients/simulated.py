@@ -5,13 +5,14 @@ import time
 from multiraft.admin.memory import MemoryBudget
 from multiraft.groups.later import Later
 from multiraft.ranges import Database
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.client import RemoteBackend, configure
-from multiraft.ranges.remote.client.driver import TrioDriver, wake
-from multiraft.ranges.remote.client.failures import reported
-from multiraft.ranges.remote.client.hosts import Hosts
-from multiraft.ranges.remote.client.link import LEASES
+from multiraft.ranges.remote.client.client import RemoteBackend
+from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.server.service import Service
+from multiraft.remote import wire
+from multiraft.remote.driver import TrioDriver, wake
+from multiraft.remote.failures import reported
+from multiraft.remote.link import LEASES
+from multiraft.remote.settings import configure
 from multiraft.values import dumps, loads
 
 
@@ -26,7 +27,7 @@ class Link:
         self.hello = {"current": True, "host": self.host}
         self._remote = configure([self.host], timeout_s=3600)
         self._remote.is_current = True
-        hosts = self.hosts = Hosts(self._remote, TrioDriver())
+        hosts = self.hosts = DatabaseHosts(self._remote, TrioDriver())
         hosts._link_to = self._link
         self.db = Database(RemoteBackend(self._remote, lambda: hosts))
 

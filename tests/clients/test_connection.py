@@ -19,9 +19,9 @@ from multiraft import HostClosed, aio, sync
 from multiraft.admin import memory
 from multiraft.ranges import connect
 from multiraft.ranges.model.spans import EVERYTHING
-from multiraft.ranges.remote import frames
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.attempt import Attempt
+from multiraft.remote import frames
 from tests.clients.forms import server
 from tests.ranges.hosts import add, pending, until
 from tests.ranges.simulated_cluster import outcome_of

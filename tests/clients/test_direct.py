@@ -8,9 +8,8 @@ import trio
 from multiraft.cluster.machine.standing import hand_over
 from multiraft.ranges import Abort
 from multiraft.ranges.model.functions import VERSION
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client import hints, leaders
-from multiraft.ranges.remote.server.connection import Connection
+from multiraft.remote import hints, leaders, wire
+from multiraft.served.connection import Connection
 from tests.clients.network import Network, address_of
 from tests.ranges.hosts import FUNCTIONS, add, until
 from tests.ranges.simulated_cluster import simulated

@@ -13,8 +13,8 @@ import trio
 from multiraft import ConfigError, HostClosed, HostUnreachable, OutcomeUnknown, ProposalDropped
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import Abort, AccessDenied, TransactionTooLarge, connect
-from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server import sessions
+from multiraft.remote import wire
 from tests.clients.forms import server
 from tests.ranges.hosts import add, until
 

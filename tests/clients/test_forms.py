@@ -13,9 +13,9 @@ from multiraft.ranges import Abort, IdempotencyError, TransactionTooLarge, Watch
 from multiraft.ranges.backup import snapshots
 from multiraft.ranges.everyday import bulk
 from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.remote import wire
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.contention import HOT_CONFLICTS
+from multiraft.remote import wire
 from multiraft.values import copied
 from tests.clients.simulated import Link
 from tests.ranges import test_reads

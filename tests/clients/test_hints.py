@@ -14,11 +14,11 @@ from multiraft.admin import serve
 from multiraft.kv.config import HttpAccess, members_of
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import connect
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client import hints
-from multiraft.ranges.remote.client.client import configure, connected
-from multiraft.ranges.remote.server import connection
-from multiraft.ranges.remote.server.hints import Guide
+from multiraft.ranges.remote.client.client import connected
+from multiraft.remote import hints, wire
+from multiraft.remote.settings import configure
+from multiraft.served import connection
+from multiraft.served.hints import Guide
 from tests.clients.forms import server
 from tests.clients.test_failover import mutations
 from tests.kv.hosts import RANGES, three_hosts
@@ -90,7 +90,7 @@ def test_an_address_that_no_client_can_dial_is_refused(wrong):
 async def test_the_address_of_a_host_and_who_has_dialled_it(fleet):
     (process,) = await fleet.start(1)
     guide, host = (
-        Guide(process.node.router, process.server._local.tasks, process.server.peers),
+        Guide(process.node.router, process.server._local.tasks.try_soon, process.server.peers),
         process.node.host,
     )
     for http, bound, advertised, expected in [

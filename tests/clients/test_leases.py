@@ -11,7 +11,8 @@ from multiraft import sync
 from multiraft.ranges import Abort, connect
 from multiraft.ranges.everyday.lock import LEASE
 from multiraft.ranges.model.functions import GET
-from multiraft.ranges.remote.client import hosts, link, transaction
+from multiraft.ranges.remote.client import hosts, transaction
+from multiraft.remote import link
 from tests.clients.forms import InThreads
 from tests.clients.test_forms import start
 from tests.clients.test_health import Address, dial, listening, store

@@ -21,8 +21,7 @@ from multiraft import OutcomeUnknown, errors, stamps
 from multiraft.client import Client, ConditionFailed
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import Abort, FunctionFailed, TransactionTooLarge, connect, function
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client import link
+from multiraft.remote import link, wire
 from tests.kv.hosts import RANGES, config
 from tests.ranges.hosts import add, misbehave, until
 from tests.ranges.simulated_cluster import DEFINITE, UNKNOWN, outcome_of

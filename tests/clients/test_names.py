@@ -17,10 +17,10 @@ from multiraft.client import Client
 from multiraft.failover import Failover, address_of, split
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import connect
-from multiraft.ranges.remote.client.client import configure
-from multiraft.ranges.remote.client.driver import TrioDriver
-from multiraft.ranges.remote.client.failures import broken, foreign
-from multiraft.ranges.remote.client.hosts import Hosts, Retry
+from multiraft.remote.driver import TrioDriver
+from multiraft.remote.failures import broken, foreign
+from multiraft.remote.hosts import Hosts, Retry
+from multiraft.remote.settings import configure
 from tests.clients.forms import InThreads
 from tests.clients.test_health import Address, listening, store
 from tests.clients.test_lost_replies import Proxy, problem, read_message, reply, told
@@ -93,7 +93,7 @@ def test_a_host_that_works_stays_first_and_has_no_limit_for_connecting():
 async def test_a_foreign_address_does_not_speak_for_a_host_that_restarts():
     remote = configure([STORE])
     remote.failover.resolved(STORE, found("127.0.0.1:1", "127.0.0.2:1"))
-    (own, stale), retry = remote.failover.hosts, Retry(Hosts(remote, TrioDriver()))
+    (own, stale), retry = remote.failover.hosts, Retry(Hosts(remote, TrioDriver(), None))
     remote.failover.answered(own, None)
     for failure in [broken(own, "refused"), foreign(stale)] * 2:
         await retry.after(failure)
@@ -102,7 +102,7 @@ async def test_a_foreign_address_does_not_speak_for_a_host_that_restarts():
 async def test_a_name_is_tried_again_before_its_refusal_is_final():
     remote = configure([STORE])
     remote.failover.resolved(STORE, found("127.0.0.1:1"))
-    (stale,), retry = remote.failover.hosts, Retry(Hosts(remote, TrioDriver()))
+    (stale,), retry = remote.failover.hosts, Retry(Hosts(remote, TrioDriver(), None))
     await retry.after(foreign(stale))
     with pytest.raises(ClusterMismatch):
         await retry.after(foreign(stale))

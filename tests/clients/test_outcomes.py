@@ -10,19 +10,19 @@ import pytest
 import trio
 
 from multiraft import NoLeader, OutcomeUnknown
+from multiraft.cluster.client import ClusterClient
+from multiraft.database_errors import Restart
 from multiraft.groups.later import Later
 from multiraft.ranges import Abort, AccessDenied, Conflict, FunctionFailed, UnknownFunction, function
 from multiraft.ranges.model.commands import Forget
 from multiraft.ranges.model.limits import TIME_MAX
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.failures import Failed, refused
-from multiraft.ranges.remote.client.hosts import Retry
 from multiraft.ranges.remote.server import coordination
 from multiraft.ranges.remote.server.once import Once
 from multiraft.ranges.transactions import coordinator
-from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import Coordinator
-from multiraft.served.client import ClusterClient
+from multiraft.remote import wire
+from multiraft.remote.failures import Failed, refused
+from multiraft.remote.hosts import Retry
 from multiraft.stamps import Stamps
 from tests.clients.network import Network
 from tests.clients.test_forms import DROPPED, UNKNOWN, start

@@ -14,7 +14,7 @@ from multiraft import ConfigError, sync
 from multiraft.cli.ports import free_ports
 from multiraft.kv.types import keys
 from multiraft.ranges import AccessDenied, UnknownFunction
-from multiraft.ranges.remote import wire
+from multiraft.remote import wire
 from tests.ranges.hosts import add, push
 from tests.transport.certificates import make_files
 

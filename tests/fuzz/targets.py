@@ -31,8 +31,8 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.ranges.remote.frames import Frames
-from multiraft.ranges.remote.wire import decode_request
+from multiraft.remote.frames import Frames
+from multiraft.remote.wire import decode_request
 from multiraft.storage import format as wal_format
 from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles

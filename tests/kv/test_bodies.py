@@ -14,7 +14,7 @@ import trio
 
 from multiraft.kv.config import RedisPort
 from multiraft.ranges import connect
-from multiraft.ranges.remote import wire
+from multiraft.remote import wire
 from tests.kv.hosts import open_one, wait_ready
 from tests.kv.test_single import Client, dial
 

@@ -7,7 +7,8 @@ from itertools import count, pairwise
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown
-from multiraft.ranges.remote.client.client import configure, connected
+from multiraft.ranges.remote.client.client import connected
+from multiraft.remote.settings import configure
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis import lists
 from tests.nemesis.load import Load

@@ -17,12 +17,12 @@ import trio
 from multiraft import ConfigError, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.ranges import Compacted, Conflict, function
 from multiraft.ranges.feeds import cursors
+from multiraft.ranges.model.calls import SeenSpan
 from multiraft.ranges.model.functions import by_name
 from multiraft.ranges.model.locks import ConflictIndex, Footprint, Lock
 from multiraft.ranges.model.outcomes import AGAIN, BARRED, BLOCKED, MOVED, SLOW
 from multiraft.ranges.model.spans import outside
 from multiraft.ranges.model.tokens import digest_of, make_token
-from multiraft.ranges.requests.request import SeenSpan
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import gather
 from multiraft.types import KeyRange

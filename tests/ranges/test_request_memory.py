@@ -12,9 +12,9 @@ from multiraft.kv.serve import Ranges, open_kv
 from multiraft.kv.types import strings
 from multiraft.ranges import Abort, TransactionTooLarge, connect, function, open_database
 from multiraft.ranges.machine import evaluator, execution, loaded
-from multiraft.ranges.remote import wire
 from multiraft.ranges.requests import pacing, partial_reads, previews
 from multiraft.ranges.transactions import attempt, coordinator
+from multiraft.remote import wire
 from tests.kv import hosts
 from tests.ranges.hosts import config, until
 

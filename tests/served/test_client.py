@@ -19,8 +19,8 @@ from multiraft import (
     sync,
 )
 from multiraft.cluster import connect_cluster
-from multiraft.ranges.remote.client import link
-from multiraft.ranges.remote.client.failures import broken
+from multiraft.remote import link
+from multiraft.remote.failures import broken
 from tests.processes.launcher import serve_hosts
 from tests.served.hosts import TALLY, command, start_all, until, wait_ready
 

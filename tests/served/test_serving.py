@@ -11,7 +11,7 @@ import trustme
 from multiraft import ConfigError, sync
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import AccessDenied
-from multiraft.ranges.remote.wire import MEDIA_TYPE
+from multiraft.remote.wire import MEDIA_TYPE
 from tests.processes.launcher import serve_hosts
 from tests.served.hosts import ORDERED, TALLY, start_all, until, wait_ready
 from tests.transport.certificates import make_files

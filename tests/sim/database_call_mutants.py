@@ -4,11 +4,11 @@ import inspect
 import textwrap
 
 from multiraft.ranges.backup.cut import Cuts
-from multiraft.ranges.database import Pipeline
 from multiraft.ranges.everyday.bulk import Bulk
 from multiraft.ranges.everyday.lock import Lock
 from multiraft.ranges.machine import apply
 from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.pipeline import Pipeline
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.transactions.coordinator import Coordinator
 from tests.sim.database_census import CENSUS

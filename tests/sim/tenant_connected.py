@@ -6,11 +6,10 @@ from types import SimpleNamespace
 import trio
 
 from multiraft.admin.memory import MemoryBudget
-from multiraft.cluster import connect_cluster
+from multiraft.cluster import client, connect_cluster
 from multiraft.errors import HostUnreachable
-from multiraft.ranges.remote.server.hints import Guide
 from multiraft.ranges.requests.tasks import Tasks
-from multiraft.served import client
+from multiraft.served.hints import Guide
 from multiraft.served.service import ClusterService
 from multiraft.testing.simulator.node import simulated_threads
 from multiraft.testing.simulator.world import between
@@ -38,7 +37,7 @@ class ServedNetwork(Network):
             if process.ready and self.service(process) is None:
                 node, memory = process.server, MemoryBudget()
                 node.cluster.host.upper.http_address = address_of(process)
-                guide = Guide(node.cluster.router, Tasks(process.tasks))
+                guide = Guide(node.cluster.router, Tasks(process.tasks).try_soon)
                 service = ClusterService(node, guide, node.not_ready, memory, 1 << 24)
                 service.sessions = SimpleNamespace(memory=memory)  # where the sockets look for it
                 self._services[process] = node, service

@@ -10,10 +10,7 @@ from multiraft import native
 from multiraft.cluster.model.table import GroupRow
 from multiraft.error_kinds import Kind
 from multiraft.errors import (
-    GroupFailed,
-    GroupNotFound,
-    HostClosed,
-    MemberRemoved,
+    NOT_HERE,
     MembershipRejected,
     MultiraftError,
     NoLeader,
@@ -23,7 +20,6 @@ from multiraft.errors import (
     ProposalTooLarge,
     SnapshotUnavailable,
     StateMachineFailed,
-    StorageFailed,
     StorageFull,
 )
 
@@ -32,17 +28,6 @@ VALUE, ELSEWHERE, ERROR = range(3)
 _NULL: Final = 0xF6
 _HEAD_BYTES: Final = (0,) * 24 + (1, 2, 4, 8)
 """Bytes of a number or length that follow the first byte of a CBOR item, by its low five bits."""
-
-NOT_HERE: Final = (
-    GroupNotFound,
-    MemberRemoved,
-    GroupFailed,
-    StateMachineFailed,
-    StorageFailed,
-    HostClosed,
-)
-"""Why a group does nothing on one host, which says nothing about others. Unless the same exception is an
-`OutcomeUnknown`, what was asked was certainly not done."""
 
 _KINDS: Final[dict[str, type[Exception]]] = {
     kind.__name__: kind

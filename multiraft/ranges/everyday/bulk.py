@@ -17,7 +17,7 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import PUT
 from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import check_bytes, check_key
-from multiraft.ranges.reads.scans import PAGE_BYTES, rest_of
+from multiraft.ranges.model.pages import PAGE_BYTES, rest_of
 
 WINDOW_KEYS: Final = 8192
 WINDOW_BYTES: Final = 4 << 20

@@ -24,11 +24,11 @@ from multiraft.errors import MultiraftError
 from multiraft.ranges import keys
 from multiraft.ranges.backend import Backend, Flag, LockWaiters
 from multiraft.ranges.everyday.lease import RENEWALS, Lease
+from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.limits import KEY_BYTES_MAX, check_key
 from multiraft.ranges.model.standard import PUT_TTL, ttl_ms
-from multiraft.ranges.requests.request import Seen
 
 LEASE: Final = keys.pack((None, "lease"))
 """The suffix of the lease key. It sorts next to the lock's key, and keeps a tuple key decodable."""

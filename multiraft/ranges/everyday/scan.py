@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from multiraft.ranges.model.item import Pair
-from multiraft.ranges.reads.scans import PAGE_ITEMS, Page, rest_of
+from multiraft.ranges.model.pages import PAGE_ITEMS, Page, rest_of
 
 ReadPage = Callable[[bytes, bytes | None, int], Awaitable[Page]]
 

@@ -14,8 +14,8 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_key, checked_keys
+from multiraft.ranges.model.pages import Page, check_span
 from multiraft.ranges.model.spans import lower, within
-from multiraft.ranges.reads.scans import Page, check_span
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")

@@ -12,6 +12,7 @@ from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
 from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, Kept, restore
 from multiraft.ranges.machine.runner import Runner, describe
+from multiraft.ranges.model.calls import expires_at_once, result_bytes
 from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.effects import field_bytes, is_packed, pack
 from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, UNRETAINED, VERSION, AnyFunction
@@ -199,11 +200,6 @@ def _call(
         raise failed.args[0] from None
 
 
-def expires_at_once(function: AnyFunction, item: Item) -> bool:
-    """Whether the expiry that a call has just set deletes the item before the request's next call."""
-    return 0 < item._expires_ms <= (1 if function.trusts_expiry else item.now_ms)
-
-
 def _call_in_apply(function: AnyFunction, item: Item, key: bytes, arguments: Sequence[Any]) -> object:
     """Receipts hold these errors, so their texts must stay as earlier releases made them."""
     try:
@@ -236,15 +232,6 @@ def packed_effect(key: bytes, item: Item) -> list[Any]:
     if not is_packed(packed):
         raise Rejected(FAILED, f"a function left key {key!r:.100} in a state that cannot be stored")
     return packed
-
-
-def result_bytes(result: object) -> int:
-    """The total length of the strings in a result."""
-    if isinstance(result, (bytes, str)):
-        return len(result)
-    if isinstance(result, dict):
-        result = [*result, *result.values()]
-    return sum(map(result_bytes, result)) if isinstance(result, (list, tuple)) else 0
 
 
 def effects_of(items: Mapping[bytes, Item]) -> tuple[list[Effect], int]:

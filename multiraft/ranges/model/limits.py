@@ -21,6 +21,8 @@ RETAINED_SPANS_MAX: Final = 256
 """Separate spans that `retain_changes` adds to one range."""
 TIME_MAX: Final = (1 << 63) - 1
 """The latest expiry time, in milliseconds since 1970."""
+CURSORS: Final = 1 << 32
+"""The cursors of `list_keys` are below this: they are checksums of keys."""
 SKEW_MS: Final = 2000
 """An entry that is further behind the range's time is sent back, because the range may be ahead."""
 FIRST_KEY: Final = b"\0"

@@ -4,54 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from multiraft.groups.group import Group
 from multiraft.ranges.machine.keyspace import PURGE_KEYS, Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.item import Pair
-from multiraft.ranges.model.limits import FIRST_KEY, check_bytes, key_before
+from multiraft.ranges.model.limits import FIRST_KEY, key_before
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import SLOW, Rejected
-from multiraft.ranges.model.spans import Span, lower
+from multiraft.ranges.model.pages import PAGE_BYTES, Page
+from multiraft.ranges.model.spans import lower
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import KEY_AT, Head
 
 SCAN: Final = "ranges-scan"
-PAGE_ITEMS: Final = 1000
-PAGE_BYTES: Final = 1 << 20
 UNSENT_SHARE: Final = 16
 """A value that is read but not sent counts for this fraction of its size."""
-
-
-class Page(NamedTuple):
-    """All wanted items from the start of a scan up to `end`. It can be empty before the scan is over."""
-
-    items: list[Pair]
-    end: bytes | None
-    """Where the next page starts; None after the last key. In a reverse scan, where the next page ends."""
-    mark: int
-
-
-def checked_span(start: bytes, end: bytes | None, limit: int | None = None) -> Span:
-    """Check a scan's arguments, and return the first key that it can find, and its end."""
-    start, end = check_bytes(start, "start"), None if end is None else check_bytes(end, "end")
-    if limit is not None and (type(limit) is not int or limit < 0):
-        raise ValueError(f"limit must be a non-negative integer, not {limit!r}")
-    return start or FIRST_KEY, end
-
-
-def check_span(start: bytes, end: bytes | None, limit: int | None = None) -> bytes:
-    """The start of `checked_span`, for a span that is encoded before it is used."""
-    return checked_span(start, end, limit)[0]
-
-
-def rest_of(span: Span, page: Page, reverse: bool) -> Span | None:
-    """What remains to be scanned after a page."""
-    start, end = (span[0], page.end) if reverse else (page.end, span[1])
-    return (start, end) if start is not None and (end is None or start < end) else None
 
 
 async def read_page(

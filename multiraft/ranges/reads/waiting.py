@@ -9,14 +9,13 @@ from typing import Final
 import attrs
 import trio
 
-from multiraft.cluster.routing.wire import NOT_HERE
-from multiraft.errors import MultiraftError, SnapshotUnavailable, fresh
+from multiraft.errors import NOT_HERE, MultiraftError, SnapshotUnavailable, fresh
 from multiraft.groups.group import Group
 from multiraft.host.unexpected import failure
+from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.reads.long_polls import LongPolls
 from multiraft.ranges.requests.replica import NotHere
-from multiraft.ranges.requests.request import Seen
 from multiraft.ranges.requests.sender import Sender
 
 WAIT: Final = "ranges-wait"

@@ -1,1 +1,1 @@
-"""The database over HTTP: `connect`, and the route that serves it. docs/clients.md has the protocol."""
+"""The database over the network: `connect`, and the service that it talks to. See docs/client-protocol.md."""

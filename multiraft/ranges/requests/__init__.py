@@ -4,6 +4,6 @@
 def __getattr__(name: str) -> object:
     if name != "Seen":  # pickles of 0.2 look for it here
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from multiraft.ranges.requests.request import Seen
+    from multiraft.ranges.model.calls import Seen
 
     return Seen

@@ -29,6 +29,7 @@ from multiraft.errors import (
 )
 from multiraft.protocols import CLEAR_PROTOCOL
 from multiraft.ranges.model import legacy as commands
+from multiraft.ranges.model.calls import Read
 from multiraft.ranges.model.commands import Body, Call
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
@@ -37,7 +38,7 @@ from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import BARRED, Rejected
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.requests.peers import Peers
-from multiraft.ranges.requests.request import Read, Request
+from multiraft.ranges.requests.request import Request
 from multiraft.ranges.state.rows import HASH, SUM_BYTES
 from multiraft.values import Refused, copied, unshared
 

@@ -26,10 +26,10 @@ from multiraft.groups.later import Later
 from multiraft.protocols import DATABASE_PROTOCOL, EFFECTS_PROTOCOL
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
+from multiraft.ranges.model.calls import Invocation, make_call
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import EFFECT
 from multiraft.ranges.requests.needed import Needed
-from multiraft.ranges.requests.request import Invocation, make_call
 from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.state.rows import FORMAT_EFFECTS, FORMAT_RECEIPTS
 

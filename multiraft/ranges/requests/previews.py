@@ -10,29 +10,25 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from heapq import merge
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from multiraft.database_errors import TransactionTooLarge
 from multiraft.groups.group import Group
-from multiraft.ranges.machine.execution import (
-    CHANGED_BYTES_MAX,
-    RESULT_BYTES_MAX,
-    packed_effect,
-    result_bytes,
-    run_calls,
-)
+from multiraft.ranges.machine.execution import CHANGED_BYTES_MAX, RESULT_BYTES_MAX, packed_effect, run_calls
 from multiraft.ranges.machine.expiry import report
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.loaded import drop_beyond
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import Runner
-from multiraft.ranges.model.commands import Call, is_call
-from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, field_bytes, is_packed, unpack
-from multiraft.ranges.model.functions import STAGED, AnyFunction
+from multiraft.ranges.model.calls import result_bytes
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, field_bytes, unpack
+from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item
-from multiraft.ranges.model.limits import WRITES_TOO_MUCH, check_key
+from multiraft.ranges.model.limits import WRITES_TOO_MUCH
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.previews import NAMED_FIELDS, Preview, Previewed
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.requests.pacing import paced
 from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, encoded_bytes, value_bytes
@@ -42,55 +38,10 @@ from multiraft.ranges.requests.retry import Retry
 from multiraft.values import dumps, loads
 
 PREVIEW: Final = "ranges-preview"
-NAMED_FIELDS: Final = 16
-"""A base with more fields is kept by the replica."""
 SORT_FIELDS: Final = 10_000
 KEPT_BYTES_MAX: Final = 16 << 20
 FIELD_BYTES: Final = 128
 """What a kept field takes beside its data."""
-
-
-class Preview(NamedTuple):
-    """Calls to run on top of earlier effects.
-
-    Attributes:
-        bases: Packed effects, or `[key, name]` for those that an earlier preview has left.
-        name: For what this one leaves. None if it is the last one, and known to be slow.
-    """
-
-    calls: Sequence[Call]
-    bases: Sequence[Sequence[Any]]
-    name: bytes | None
-
-    @classmethod
-    def checked(cls, request: Any) -> Preview:
-        """For one that a client has sent. Raises: TypeError, ValueError."""
-        match request:
-            case [list(calls), list(bases), bytes(name)] if len(name) <= 16 and all(map(is_call, calls)):
-                for call in calls:
-                    check_key(call[1])
-                named = [each for each in bases if not is_packed(each)]
-                if all([*map(type, each)] == [bytes, bytes] for each in named) and all(
-                    call[0] != STAGED for call in calls
-                ):
-                    return cls(calls, bases, name)
-        raise TypeError("a preview has an argument of the wrong type")
-
-    def keys(self) -> list[bytes]:
-        return [*dict.fromkeys(call[1] for call in self.calls)]
-
-
-class Previewed(NamedTuple):
-    """The answer to a `Preview`.
-
-    Attributes:
-        failure: The outcome of the first call that failed. `AGAIN` if a named base is not there.
-        effects: Packed, and relative to the bases.
-    """
-
-    failure: Sequence[Any] | None
-    results: list[Any]
-    effects: Sequence[Packed]
 
 
 class Previews:

@@ -30,6 +30,7 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
+from multiraft.ranges.model.calls import OVERHEAD_BYTES, Read
 from multiraft.ranges.model.commands import (
     Body,
     Call,
@@ -46,7 +47,7 @@ from multiraft.ranges.requests.legacy import Answer, LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import PROPOSE, Proposer
 from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
-from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request
+from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.samples import Samples
 from multiraft.ranges.requests.waves import Waves

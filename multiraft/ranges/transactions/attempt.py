@@ -12,15 +12,15 @@ from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.routing.range_map import Range
 from multiraft.database_errors import (
     Abort,
-    Conflict,
     FunctionFailed,
+    Restart,
     TransactionTooLarge,
     UpgradeInProgress,
 )
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.unexpected import failure
-from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.machine.staging import RESULTS
+from multiraft.ranges.model.calls import Read, check_size, result_bytes
 from multiraft.ranges.model.commands import (
     Body,
     Call,
@@ -33,14 +33,14 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
 from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX, WRITES_TOO_MUCH
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
+from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token, replayed
 from multiraft.ranges.requests.pacing import FIRST_CALLS, paced
-from multiraft.ranges.requests.previews import Preview, preview_ranges
+from multiraft.ranges.requests.previews import preview_ranges
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.request import Read, check_size
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import Tasks, gather
 from multiraft.ranges.transactions.latches import Holder
@@ -52,10 +52,6 @@ HEADER_BYTES: Final = 128
 LARGE_BYTES: Final = 2 << 20
 CALL_ERRORS: Final = (Abort, FunctionFailed, TransactionTooLarge)
 """How a call fails. A request ends with the error of its first call that does."""
-
-
-class Restart(Conflict):
-    """The attempt can never commit, but another one can."""
 
 
 class Slow(Restart):

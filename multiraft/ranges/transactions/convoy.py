@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from multiraft.database_errors import Conflict, WatchConflict
+from multiraft.database_errors import Conflict, Restart, WatchConflict
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
 from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
@@ -26,7 +26,7 @@ from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.tokens import Replayed, Token, bundle
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.transactions.attempt import Attempt, Restart
+from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.contention import Contention
 from multiraft.ranges.transactions.latches import Holder, Latches
 from multiraft.ranges.transactions.reads import read_ranges

@@ -9,26 +9,35 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.database_errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
+from multiraft.database_errors import (
+    Abort,
+    Conflict,
+    FunctionFailed,
+    Restart,
+    TransactionTooLarge,
+    WatchConflict,
+)
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.proposals import listens
 from multiraft.host.unexpected import failure
+from multiraft.ranges.model.calls import OVERHEAD_BYTES, Read, Seen, SeenSpan, check_size
 from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
 from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, SeenSpan, check_size
+from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import NeedsWorker, Sender, SpansRanges
-from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slow, Stale
+from multiraft.ranges.transactions.attempt import Attempt, Crowded, Slow, Stale
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
 from multiraft.ranges.transactions.latch_table import Modes
 from multiraft.ranges.transactions.latches import Holder, Latches
+from multiraft.ranges.transactions.on_host import HostTransaction
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.rider import BATCH_BYTES_MAX, LOCKS_MAX, OtherAnchor, Rider
-from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
+from multiraft.ranges.transactions.transaction import Body, Transaction
 from multiraft.ranges.transactions.work import Work
 from multiraft.values import copied, dumps
 
@@ -41,8 +50,6 @@ BATCH_RIDES: Final = 2
 """A new convoy is often aborted by the batches that were there before it."""
 TURN_WAIT_S: Final = 60.0
 MARK_MAX: Final = (1 << 63) - 1
-
-Body = Callable[[Transaction], Awaitable[Any]]
 
 
 class ReadOnly:

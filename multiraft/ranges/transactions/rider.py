@@ -11,24 +11,25 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from multiraft.database_errors import Restart
 from multiraft.errors import MultiraftError
 from multiraft.groups.proposals import listens
-from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.machine.runner import Diverted
+from multiraft.ranges.model.calls import result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION
 from multiraft.ranges.model.outcomes import AGAIN, Rejected, error_of
+from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.previews import Preview, Previewed
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.reads.scans import Page
-from multiraft.ranges.requests.previews import Preview, Previewed, grown, preview_items
+from multiraft.ranges.requests.previews import grown, preview_items
 from multiraft.ranges.requests.replica import INLINE_FIELDS
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.convoy import Convoys, Round, Seat
 from multiraft.ranges.transactions.latches import Holder
-from multiraft.ranges.transactions.transaction import HostTransaction
+from multiraft.ranges.transactions.on_host import HostTransaction
 
 T = TypeVar("T")
 

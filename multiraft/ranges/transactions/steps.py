@@ -9,8 +9,7 @@ import trio
 
 from multiraft.errors import HostClosed, outcome_unknown
 from multiraft.groups.later import Later
-from multiraft.ranges.transactions.coordinator import Body
-from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.ranges.transactions.transaction import Body, Transaction
 
 
 class Steps:

@@ -6,6 +6,7 @@ from collections import defaultdict
 from typing import Final
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.ranges.model.calls import Read, SeenSpan
 from multiraft.ranges.model.commands import (
     Body,
     Call,
@@ -16,7 +17,7 @@ from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, UNRETAINED
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.requests.request import Read, SeenSpan, keys_of
+from multiraft.ranges.requests.request import keys_of
 
 _BLIND: Final = frozenset({PUT, EFFECT, STAGED, UNRETAINED})
 

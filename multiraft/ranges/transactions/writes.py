@@ -12,8 +12,8 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, check_effect_bytes, field_bytes, pack
 from multiraft.ranges.model.functions import EFFECT, PUT
 from multiraft.ranges.model.item import Effect
+from multiraft.ranges.model.previews import NAMED_FIELDS
 from multiraft.ranges.model.standard import PUT_TTL
-from multiraft.ranges.requests.previews import NAMED_FIELDS
 
 
 @attrs.define

@@ -2,42 +2,38 @@
 
 from __future__ import annotations
 
-import math
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
 import trio
 
-from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
+from multiraft.config import TlsConfig
 from multiraft.database_errors import UpgradeInProgress
-from multiraft.errors import ConfigError
-from multiraft.failover import Failover
-from multiraft.ranges.backend import Flag, Job, LockWaiters, TrioFlag
+from multiraft.ranges.backend import Flag, LockWaiters, TrioFlag
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
+from multiraft.ranges.model.calls import Invocation, Seen, make_call
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import PUT, Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
+from multiraft.ranges.model.pages import Page
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.reads.scans import Page
-from multiraft.ranges.remote.client.driver import DriverFlag, TrioDriver
-from multiraft.ranges.remote.client.failures import TRANSIENT, Failed, uncertain
-from multiraft.ranges.remote.client.hosts import Hosts, Retry
+from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
-from multiraft.ranges.remote.client.link import POLLS, Remote, Request
 from multiraft.ranges.remote.client.transaction import transact
-from multiraft.ranges.remote.wire import POLL_S
-from multiraft.ranges.requests.request import Invocation, Seen, make_call
-from multiraft.ranges.transactions.coordinator import Body
+from multiraft.ranges.transactions.transaction import Body
+from multiraft.remote.driver import DriverFlag, Job, TrioDriver
+from multiraft.remote.failures import TRANSIENT, Failed, uncertain
+from multiraft.remote.hosts import Retry
+from multiraft.remote.link import POLLS, Request
+from multiraft.remote.settings import ATTEMPT_S, TIMEOUT_S, Remote, configure
+from multiraft.remote.wire import POLL_S
 from multiraft.runtime.threads import require_trio, run_in_thread
-from multiraft.transport.tls import load_tls
 
-TIMEOUT_S: Final = 30.0
-ATTEMPT_S: Final = 5.0
 HEDGE_S_MIN: Final = 0.05
 
 
@@ -81,44 +77,12 @@ async def connect(
 
 @asynccontextmanager
 async def connected(remote: Remote) -> AsyncIterator[Database]:
-    hosts = Hosts(remote, TrioDriver())
+    hosts = DatabaseHosts(remote, TrioDriver())
     try:
         await hosts.repeat(["ping"])
         yield Database(RemoteBackend(remote, lambda: hosts))
     finally:
         hosts.close()
-
-
-def configure(
-    addresses: Sequence[str],
-    *,
-    token: str | None = None,
-    token_file: str | os.PathLike[str] | None = None,
-    tls: TlsConfig | None = None,
-    timeout_s: float = TIMEOUT_S,
-    attempt_s: float = ATTEMPT_S,
-    direct: bool | None = None,
-) -> Remote:
-    """Check the arguments of `connect`, and read its files."""
-    if isinstance(addresses, (str, bytes)) or not isinstance(addresses, Collection) or not addresses:
-        raise ConfigError("addresses", f"expected a list of host:port addresses, not {addresses!r}")
-    if tls is None and any(str(each).startswith("https://") for each in addresses):
-        raise ConfigError("tls", "is required for https:// addresses")
-    if not isinstance(tls, TlsConfig | None):
-        raise ConfigError("tls", f"{tls!r} is not a TlsConfig")
-    for name, seconds in (("timeout_s", timeout_s), ("attempt_s", attempt_s)):
-        if not isinstance(seconds, (int, float)) or not 0 < seconds < math.inf:
-            raise ConfigError(name, f"must be a positive number, not {seconds!r}")
-    if not isinstance(direct, bool | None):
-        raise ConfigError("direct", f"must be True, False or None, not {direct!r}")
-    check_token_format(token, "token")
-    if token_file is not None:
-        if token is not None:
-            raise ConfigError("token_file", "cannot be given together with token")
-        token = read_token(token_file, "token_file")
-    context = None if tls is None else load_tls(tls, "tls", ["http/1.1"]).client
-    failover = Failover([normalize_address(each, "addresses") for each in addresses], attempt_s)
-    return Remote(failover, token, context, timeout_s, attempt_s, direct)
 
 
 class _Catalog:
@@ -143,7 +107,9 @@ class _Catalog:
 class RemoteBackend:
     """A `Backend`. `hosts` returns the links of the caller's event loop."""
 
-    def __init__(self, remote: Remote, hosts: Callable[[], Hosts]) -> None:
+    local = None
+
+    def __init__(self, remote: Remote, hosts: Callable[[], DatabaseHosts]) -> None:
         self._hosts, self.catalog = hosts, _Catalog(remote)
 
     @property
@@ -249,7 +215,7 @@ class RemoteBackend:
         return time.time_ns() // 1_000_000
 
 
-async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object], retry: Retry) -> Any:
+async def _write(hosts: DatabaseHosts, calls: Sequence[Call], watched: Sequence[object], retry: Retry) -> Any:
     """Apply calls exactly once. Their name changes only after a host has barred the previous one."""
     remote = hosts.remote
     async with hosts.leases if retry.hedge_s else hosts.writes:
@@ -272,7 +238,7 @@ async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object],
                 hosts.stamps.release(name)
 
 
-async def _keyed(hosts: Hosts, anchor: bytes, request: Sequence[Any]) -> Any:
+async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any]) -> Any:
     """Resend a write with the caller's key. Over POST, which a proxy can repeat, attempts are stamped."""
     retry, takes_stamps, in_doubt, has_started = Retry(hosts), True, False, False
     # Nothing can bar it. After a hinted host's silence, a repeat that fails would have an unknown outcome.
@@ -302,10 +268,10 @@ async def _keyed(hosts: Hosts, anchor: bytes, request: Sequence[Any]) -> Any:
         raise
 
 
-async def _once(hosts: Hosts, anchor: bytes, request: Sequence[Any], *, is_idempotent: bool) -> None:
+async def _once(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any], *, is_idempotent: bool) -> None:
     """Run a request that is not atomic, so that no late copy of it can start afterwards."""
     if not hosts.remote.is_current:
-        await resend(hosts, request, is_idempotent=is_idempotent)
+        await hosts.resend(request, is_idempotent=is_idempotent)
         return
     retry, in_doubt = Retry(hosts), False
     while True:
@@ -328,28 +294,16 @@ async def _once(hosts: Hosts, anchor: bytes, request: Sequence[Any], *, is_idemp
             hosts.stamps.release(stamp)
 
 
-async def resend(hosts: Hosts, request: Sequence[Any], *, is_idempotent: bool) -> Any:
-    retry, in_doubt = Retry(hosts), False
-    try:
-        while True:
-            try:
-                return await hosts.send(request, retry)
-            except Failed as failure:
-                in_doubt |= failure.is_unknown
-                await retry.after(failure)
-                if in_doubt and not is_idempotent:
-                    raise failure.error from None
-    except Exception as error:
-        if in_doubt:
-            raise uncertain(error) from error
-        raise
-
-
 class _Feed:
     """Every request carries the cursor, so any host can answer it."""
 
     def __init__(
-        self, hosts: Callable[[], Hosts], start: bytes, end: bytes | None, after: bytes | None, follow: bool
+        self,
+        hosts: Callable[[], DatabaseHosts],
+        start: bytes,
+        end: bytes | None,
+        after: bytes | None,
+        follow: bool,
     ) -> None:
         self._hosts, self._cursor, self._follow = hosts, after, follow
         self._request = ["changes", os.urandom(16), start, end]
@@ -373,7 +327,7 @@ class _Feed:
             self._is_reading = False
         raise StopAsyncIteration
 
-    async def _poll(self, hosts: Hosts) -> Any:
+    async def _poll(self, hosts: DatabaseHosts) -> Any:
         retry, message = Retry(hosts), [*self._request, self._cursor, self._follow]
         while not self._has_ended:
             link, request = hosts.link(), Request(message, POLLS, retry.attempt_s + POLL_S)

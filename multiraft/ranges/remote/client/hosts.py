@@ -1,61 +1,32 @@
-"""A client's links on one event loop, and the retries of a call."""
+"""What the calls of a connected database share on one event loop."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Awaitable, Collection, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
-from multiraft.database_errors import AccessDenied
-from multiraft.errors import (
-    ClusterMismatch,
-    ConfigError,
-    HostClosed,
-    HostUnreachable,
-    MultiraftError,
-    OutcomeUnknown,
-    StorageFull,
-    fresh,
-)
-from multiraft.failover import name_of
 from multiraft.ranges.backend import LockWaiters
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.limits import FIRST_KEY
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.driver import Driver, Semaphore, sleep
-from multiraft.ranges.remote.client.failures import Failed, broken, uncertain
-from multiraft.ranges.remote.client.leaders import Leaders
-from multiraft.ranges.remote.client.link import CALLS, LEASES, POLLS, Link, Remote, Request
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
+from multiraft.remote.driver import Driver, Semaphore
+from multiraft.remote.hosts import Hosts
+from multiraft.remote.settings import Remote
 from multiraft.stamps import Stamps
 
 WRITES_MAX: Final = 1024
 """Each takes a slot, for which ranges keep a record."""
 TRANSACTIONS_MAX: Final = 64
-RETIRED_MAX: Final = 4
-"""Links that stay open only for their slow requests. On an overloaded cluster each request would keep one,
-and the handshakes and pings would add to the load. For the sake of a lock there may be twice as many."""
-LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
-"""Another host may not have these, but waiting does not help."""
 
 
-class Hosts:
+class DatabaseHosts(Hosts):
     def __init__(self, remote: Remote, driver: Driver) -> None:
-        self.remote, self.driver, self.stamps = remote, driver, Stamps()
+        super().__init__(remote, driver, lambda key: ["read", [(VERSION, key or FIRST_KEY)], [], True])
         self.writes, self.transactions = Semaphore(driver, WRITES_MAX), Semaphore(driver, TRANSACTIONS_MAX)
         self.leases = Semaphore(driver, WRITES_MAX)
         """For the writes of locks, which must not wait behind others."""
-        self.lock_waiters = LockWaiters()
-        self._contention = Contention()
-        self._current: dict[str, Link] = {}
-        self._links: list[Link] = []
-        self._leaders = Leaders(remote, driver, self._dialled)
-        self._is_closed = False
-
-    def check_open(self) -> None:
-        if self._is_closed:
-            raise HostClosed("the connection to the database is closed")
+        self.stamps, self.lock_waiters, self._contention = Stamps(), LockWaiters(), Contention()
 
     def stamp(self, anchor: bytes, calls: Sequence[Call]) -> list[Any]:
         """It names another anchor if one of the calls' keys is busier: the anchor's range takes no locks."""
@@ -65,206 +36,3 @@ class Hosts:
             if (busiest := self._contention.anchor_among([*keys])) != anchor:
                 stamp.append(busiest)
         return stamp
-
-    def link(self) -> Link:
-        """The link to the best host."""
-        return self._link_to(self.remote.failover.hosts[0])
-
-    def _dialled(self) -> str | None:
-        link = self._current.get(self.remote.failover.hosts[0])
-        return None if link is None or link.hello is None else link.hello.get("address")
-
-    def hinted(self, key: bytes | None, retry: Retry, is_stale: bool = False) -> Link | None:
-        """The link to a key's leader, if the call's next attempt is to go there."""
-        link = self._leaders.link_for(key, is_stale) if retry.may_be_direct else None
-        retry.is_direct = link is not None
-        if (
-            is_stale
-            and link
-            and key is not None
-            and (due := self._leaders.hints.next_recheck(key, time.monotonic())) is not None
-        ):
-            # Only for the hint that comes with the reply. Nobody waits, as the listed host may be down.
-            probe = ["read", [(VERSION, due or FIRST_KEY)], [], True]
-            if self.remote.path == wire.CLUSTER_PATH:
-                probe = ["end", due]
-            self.link().start(Request(probe, CALLS, self.remote.attempt_s))
-        return link
-
-    def link_for(self, request: Sequence[Any], retry: Retry) -> Link:
-        link = self._leaders.links and self.hinted(wire.key_of(request), retry, wire.is_stale(request))
-        return link or self.link()
-
-    def _link_to(self, host: str) -> Link:
-        link = self._current.get(host)
-        if link is not None and not link.is_retired and link.host == host:
-            return link
-        self.check_open()
-        self._links, self._current = [each for each in self._links if each.closed is None], {}
-        for each in self._links:  # lookups move links to other hosts, and remove hosts
-            if each.is_retired or each.host in self._current or each.host not in self.remote.failover.hosts:
-                each.retire()
-            else:
-                self._current[each.host] = each
-        if host not in self._current:
-            link = self._current[host] = Link(self.remote, self.driver, host, self._leaders.learn)
-            link.may_be_replaced = self._has_room
-            self._links.append(link)
-        return self._current[host]
-
-    def _has_room(self, is_urgent: bool) -> bool:
-        retired = sum(each.is_retired and each.closed is None for each in self._links)
-        return retired < RETIRED_MAX * (1 + is_urgent)
-
-    def send(self, request: Sequence[Any], retry: Retry, *, poll: bool = False) -> Awaitable[Any]:
-        """Send a request once. Raises: Failed, or the host's error."""
-        if retry.hedge_s:
-            return self._hedged(request, retry)
-        return self.link_for(request, retry).call(
-            Request(request, POLLS if poll else CALLS, retry.attempt_s + poll * wire.POLL_S)
-        )
-
-    async def _hedged(self, request: Sequence[Any], retry: Retry) -> Any:
-        """Send a copy to another host every `hedge_s`, until one is answered or the first one fails.
-
-        This is for reads and stamped writes. A shorter timeout would instead starve them on a slow cluster.
-        """
-        first, failed = Request(request, LEASES, retry.attempt_s), set[str]()
-        copies, is_copied = {self.link_for(request, retry): first}, False
-        try:
-            next(iter(copies)).start(first)
-            while True:
-                signal = self.driver.signal()
-                for copy in copies.values():
-                    copy.signal = signal
-                await sleep(self.driver, retry.hedge_s, signal)
-                if (answered := self._answered(copies)) is not None:
-                    if answered.error is not None:
-                        raise answered.error
-                    return answered.result
-                if isinstance(failure := first.error, Failed):
-                    failure.is_unknown |= is_copied  # another copy may still be applied
-                    raise failure
-                ended = {link.host for link, copy in copies.items() if copy.is_done}
-                failed = failed | ended if ended else set()  # they get a copy again after a full pause
-                copies = {link: copy for link, copy in copies.items() if not copy.is_done}
-                if (spare := self._spare(copies, failed)) is not None:
-                    copies[spare], is_copied = Request(request, LEASES, retry.attempt_s), True
-                    spare.start(copies[spare])
-        finally:
-            for link, copy in copies.items():
-                link.abandon(copy)
-
-    def _spare(self, used: Collection[Link], failed: Collection[str]) -> Link | None:
-        for host in self.remote.failover.hosts:
-            if host not in failed and (link := self._link_to(host)) not in used:
-                return link
-        for link in used:
-            if not (link.is_retired or link.is_hinted) and link.host not in failed:
-                link.doubt(is_urgent=True)  # on a new connection, a load balancer may choose another host
-                if (new := self._link_to(link.host)) not in used:
-                    return new
-        return None
-
-    def _answered(self, copies: Mapping[Link, Request]) -> Request | None:
-        """The copy that has the outcome, if any. Other hosts that were asked before its host are left."""
-        for at, (link, copy) in enumerate(copies.items()):
-            if copy.is_done and not isinstance(copy.error, Failed):
-                for slower in [*copies][:at]:
-                    if slower.is_hinted:
-                        slower.failed()
-                    elif slower.host != link.host:
-                        self.remote.failover.failed(slower.host)
-                        slower.doubt()
-                return copy
-        return None
-
-    async def repeat(self, request: Sequence[Any], retry: Retry | None = None, *, poll: bool = False) -> Any:
-        """Send a request that is harmless to repeat until a host answers it."""
-        retry = retry or Retry(self)
-        while True:
-            try:
-                return await self.send(request, retry, poll=poll)
-            except Failed as failure:
-                await retry.after(failure)
-
-    async def settle(self, request: Sequence[Any], failure: Failed, retry: Retry) -> list[Any]:
-        """After a failed write, return its results, or [] once it is certain never to be applied."""
-        try:
-            await retry.after(failure)
-            results: list[Any] = await self.repeat(request, retry)
-        except Exception as error:
-            if failure.is_unknown:
-                raise uncertain(error) from error
-            raise
-        return results
-
-    def reset(self) -> None:
-        """Drop all connections, whose state may be inconsistent. Calls continue on new ones."""
-        for link in [*self._links, *self._leaders.links.values()]:
-            link.close(broken(link.host, "the client was interrupted"))
-
-    def close(self) -> None:
-        self._is_closed = True
-        for link in [*self._links, *self._leaders.links.values()]:
-            link.close()
-
-
-class Retry:
-    """The attempts of one call. With `hedge_s`, each one is copied to further hosts at that interval.
-
-    Attributes:
-        may_be_direct: The next attempt may go to a hinted host.
-        is_direct: The last one did.
-    """
-
-    may_be_direct, is_direct = True, False
-    _failures = 0
-    _deadline: float | None = None
-    _refusing = _down = frozenset[str]()
-    _refusal: Exception | None = None
-    _answers: Mapping[str, Failed] = {}
-    """By name, the last failure of a host that was reached."""
-
-    def __init__(self, hosts: Hosts, hedge_s: float = 0) -> None:
-        self._hosts, self.attempt_s, self.hedge_s = hosts, hosts.remote.attempt_s, hedge_s
-
-    def _error_of(self, failure: Failed) -> MultiraftError:
-        """A name may have addresses where no host ever answers, such as ::1. Its others speak for those."""
-        name = name_of(failure.host)
-        if not isinstance(failure.error, HostUnreachable) or failure.is_unknown or failure.timed_out:
-            self._answers = {**self._answers, name: failure}
-        other = self._answers.get(name, failure)
-        is_own = other.host == failure.host or self._hosts.remote.failover.has_answered(failure.host)
-        return failure.error if is_own else other.error
-
-    async def after(self, failure: Failed) -> None:
-        """Wait for the next attempt. Raises the failure's error `timeout_s` after the first failure."""
-        self._hosts.check_open()
-        was_direct, self.may_be_direct, self.is_direct = self.is_direct, False, False
-        if was_direct:  # the listed hosts get all their time and attempts
-            return
-        remote, now, error = self._hosts.remote, time.monotonic(), self._error_of(failure)
-        if self._deadline is None:
-            self._deadline = now + remote.timeout_s
-        if isinstance(error, HostUnreachable):
-            self._down |= {failure.host}
-        if isinstance(error, LASTING) and not isinstance(error, OutcomeUnknown):
-            self._refusing |= {failure.host}
-        if failure.is_unknown:
-            self._refusal = None  # what follows is another request, which settles this one
-        elif isinstance(error, (AccessDenied, StorageFull)):
-            self._refusal = error
-        # The name may have moved, and another cluster have its address. The next attempt looks it up again.
-        may_have_moved = not self._failures and name_of(failure.host) != failure.host
-        hosts = remote.failover.hosts
-        if self._refusal and not may_have_moved and (self._refusing | self._down).issuperset(hosts):
-            raise fresh(self._refusal) from None
-        if now >= self._deadline or (not may_have_moved and self._refusing.issuperset(hosts)):
-            raise fresh(error) from None
-        # The request itself may be what is slow.
-        wanted_s = self.attempt_s * (2 if failure.timed_out else 1)
-        self.attempt_s = max(remote.attempt_s, min(wanted_s, self._deadline - now))
-        self._failures += 1
-        if pause_s := remote.failover.pause_s(self._failures):
-            await sleep(self._hosts.driver, pause_s)

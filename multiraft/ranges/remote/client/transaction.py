@@ -5,32 +5,28 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
-from multiraft.database_errors import TransactionTooLarge, UpgradeInProgress
+from multiraft.database_errors import Restart, TransactionTooLarge, UpgradeInProgress
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
+from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.reads.scans import Page
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.driver import Semaphore
-from multiraft.ranges.remote.client.failures import Failed, reported, uncertain
-from multiraft.ranges.remote.client.hosts import Hosts, Retry
+from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
-from multiraft.ranges.remote.client.link import CALLS, ENDS, POLLS, READS, Link, Request
-from multiraft.ranges.remote.client.sockets import HttpConnection
-from multiraft.ranges.requests.previews import Preview
-from multiraft.ranges.transactions.attempt import Restart
-from multiraft.ranges.transactions.coordinator import Body
-from multiraft.ranges.transactions.transaction import Catalog, Transaction
-
-QUIET_S: Final = 1.0
-"""If a body sends nothing for this long, its link is checked before the first step."""
+from multiraft.ranges.transactions.transaction import Body, Catalog, Transaction
+from multiraft.remote import wire
+from multiraft.remote.driver import Semaphore
+from multiraft.remote.failures import Failed, reported, uncertain
+from multiraft.remote.hosts import Retry
+from multiraft.remote.link import CALLS, ENDS, POLLS, QUIET_S, READS, Link, Request
+from multiraft.remote.sockets import HttpConnection
 
 
 async def transact(
-    hosts: Hosts, catalog: Catalog, body: Body, key: IdempotencyKey | None, digest: bytes
+    hosts: DatabaseHosts, catalog: Catalog, body: Body, key: IdempotencyKey | None, digest: bytes
 ) -> Any:
     """Run a transaction, and start again on another host if its coordinator fails."""
     retry, in_doubt, raw = Retry(hosts), False, None if key is None else encode_key(key)
@@ -57,7 +53,7 @@ async def transact(
         raise
 
 
-async def _greeted(hosts: Hosts, retry: Retry) -> Link:
+async def _greeted(hosts: DatabaseHosts, retry: Retry) -> Link:
     while (link := hosts.link()).hello is None:
         try:
             await link.call(Request(["ping"], CALLS, retry.attempt_s))
@@ -73,7 +69,7 @@ def _kind_for(link: Link) -> type[_Session]:
 class _Session:
     """The attempts on one host. `token` is the caller's idempotency key, an anchor and a digest."""
 
-    def __init__(self, hosts: Hosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
+    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
         self.result: Any = None
         self.stamp: list[Any] | None = None
         self.is_committing = self._has_sent = self.is_bound = False
@@ -219,7 +215,7 @@ class _Session:
 class _LegacySession(_Session):
     """While a host is of an earlier release: one request at a time, all on the same connection."""
 
-    def __init__(self, hosts: Hosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
+    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
         super().__init__(hosts, link, retry, token)
         token[0] = token[0] or encode_key(None)
         self._lock, self._pool, self._has_begun = Semaphore(hosts.driver), list[HttpConnection](), False

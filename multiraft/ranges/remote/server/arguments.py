@@ -7,11 +7,11 @@ from typing import Any
 
 from multiraft.database_errors import UnknownFunction
 from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.model.calls import Seen, check_key_count
 from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, STANDARD, VERSION, AnyFunction
 from multiraft.ranges.model.limits import check_key
 from multiraft.ranges.model.tokens import ClientToken, Token
-from multiraft.ranges.requests.request import Seen, check_key_count
 
 
 class Arguments:

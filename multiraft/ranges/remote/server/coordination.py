@@ -15,21 +15,20 @@ from typing import Any, Final, cast
 
 import trio
 
-from multiraft.database_errors import Abort, IdempotencyError
+from multiraft.database_errors import Abort, IdempotencyError, Restart
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model.limits import KEYS_MAX
+from multiraft.ranges.model.pages import check_span
+from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.reads.scans import check_span
-from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments
 from multiraft.ranges.remote.server.once import Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
-from multiraft.ranges.requests.previews import Preview
-from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.remote import wire
 from multiraft.runtime.shares import Slots
 from multiraft.values import dumps
 

@@ -21,10 +21,11 @@ from multiraft.database_errors import (
     TransactionTooLarge,
 )
 from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.ranges.local import LocalBackend, stamped
+from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model.limits import TIME_MAX, check_key
 from multiraft.ranges.model.tokens import Replayed, Token
-from multiraft.ranges.remote import wire
+from multiraft.ranges.requests.tokens import stamped
+from multiraft.remote import wire
 from multiraft.stamps import SLOT_BYTES
 from multiraft.values import dumps
 

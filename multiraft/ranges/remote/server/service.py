@@ -20,18 +20,18 @@ from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.limits import KEYS_MAX
+from multiraft.ranges.model.pages import PAGE_BYTES, Page, check_span
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
-from multiraft.ranges.reads.scans import PAGE_BYTES, Page, check_span
-from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
-from multiraft.ranges.remote.server.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService, is_read
 from multiraft.ranges.remote.server.coordination import Coordination
-from multiraft.ranges.remote.server.hints import Guide
 from multiraft.ranges.remote.server.once import REPEATED, Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
-from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.tasks import Tasks
+from multiraft.remote import wire
+from multiraft.remote.wire import POLL_S
 from multiraft.runtime.shares import Slots
+from multiraft.served.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService, is_read
+from multiraft.served.hints import Guide
 from multiraft.values import dumps
 
 STEP: Final = "ranges-client-step"
@@ -50,7 +50,7 @@ class Service(BaseService):
         request_bytes: int,
     ) -> None:
         self._db, self._backend = db, db._local
-        guide = Guide(db.cluster.router, db._local.tasks, db.peers)
+        guide = Guide(db.cluster.router, db._local.tasks.try_soon, db.peers)
         super().__init__(db.node, guide, not_ready, memory, request_bytes)
         self.sessions = Sessions(self._backend.tasks, memory)
         self._arguments, self._once = Arguments(self._backend, functions), Once(self._backend)

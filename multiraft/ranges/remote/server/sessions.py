@@ -14,10 +14,10 @@ from multiraft.admin.memory import BUSY, MemoryBudget
 from multiraft.database_errors import TransactionTooLarge
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges.requests.tasks import Tasks
-from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.latches import LEASE_S
+from multiraft.ranges.transactions.on_host import HostTransaction
 from multiraft.ranges.transactions.steps import Steps
-from multiraft.ranges.transactions.transaction import HostTransaction
+from multiraft.ranges.transactions.transaction import Body
 
 SESSION_BYTES: Final = 64 << 20
 SESSIONS_MAX: Final = 4096

@@ -7,9 +7,9 @@ import ssl
 from contextlib import suppress
 from typing import Any, Final
 
-from multiraft.cluster.routing.wire import NOT_HERE
 from multiraft.database_errors import AccessDenied, TransactionTooLarge, UpgradeInProgress
 from multiraft.errors import (
+    NOT_HERE,
     ClusterMismatch,
     ConfigError,
     HostClosed,
@@ -22,7 +22,7 @@ from multiraft.errors import (
     outcome_unknown,
 )
 from multiraft.failover import MISDIRECTED
-from multiraft.ranges.remote import wire
+from multiraft.remote import wire
 
 TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)
 SERVERS: Final = {

@@ -14,9 +14,8 @@ from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import HostUnreachable, MultiraftError
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.server.hints import Guide
-from multiraft.ranges.remote.server.sessions import Session
+from multiraft.remote import wire
+from multiraft.served.hints import Guide
 
 STARTING_S: Final = 0.5
 WAIT_BYTES: Final = 16 << 10
@@ -24,6 +23,9 @@ WAIT_BYTES: Final = 16 << 10
 UNKNOWN_REQUEST: Final = "the request has an unknown method, or an argument of the wrong type"
 CLIENT: Final = ContextVar[str | None]("client", default=None)
 """The IP address that the current request came from."""
+
+Sessions = set[Any]
+"""What a service has begun for a connection. Each has a `scope`, which is cancelled when that ends."""
 
 
 class BaseService(ABC):
@@ -48,12 +50,12 @@ class BaseService(ABC):
             return wire.decode_request(body)
         return await trio.to_thread.run_sync(wire.decode_request, body, limiter=self._decoding)
 
-    def start(self, _request: Any, _waiter: Waiter, _owned: set[Session], /) -> bool:
+    def start(self, _request: Any, _waiter: Waiter, _owned: Sessions, /) -> bool:
         """Start a request that needs no task. Returns False for any other."""
         return False
 
     @abstractmethod
-    async def run(self, request: Any, owned: set[Session] | None = None, /) -> Any:
+    async def run(self, request: Any, owned: Sessions | None = None, /) -> Any:
         """Return a request's result. A transaction that it begins is added to `owned`."""
 
     async def _is_ready(self) -> bool:

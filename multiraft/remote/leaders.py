@@ -16,11 +16,12 @@ from multiraft.config import dialable
 from multiraft.database_errors import TransactionTooLarge, UnknownFunction, UpgradeInProgress
 from multiraft.errors import ConfigError
 from multiraft.failover import Failover
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.driver import Driver
-from multiraft.ranges.remote.client.failures import Failed
-from multiraft.ranges.remote.client.hints import Hints
-from multiraft.ranges.remote.client.link import Link, Remote, Request
+from multiraft.remote import wire
+from multiraft.remote.driver import Driver
+from multiraft.remote.failures import Failed
+from multiraft.remote.hints import Hints
+from multiraft.remote.link import Link, Request
+from multiraft.remote.settings import Remote
 
 LINKS_MAX: Final = 64
 """Calls for further hosts go through the dialled one."""

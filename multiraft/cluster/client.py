@@ -21,17 +21,16 @@ from multiraft.cluster.model.arguments import (
     raw_idempotency_key,
 )
 from multiraft.cluster.scans import Part, Parts
-from multiraft.cluster.tailing import RangeEntries
 from multiraft.config import TlsConfig
+from multiraft.entries import RangeEntries
 from multiraft.errors import OutcomeUnknown
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.client import ATTEMPT_S, TIMEOUT_S, configure, resend
-from multiraft.ranges.remote.client.driver import TrioDriver
-from multiraft.ranges.remote.client.failures import Failed, uncertain
-from multiraft.ranges.remote.client.hints import Hints
-from multiraft.ranges.remote.client.hosts import Hosts, Retry
-from multiraft.ranges.remote.client.link import CALLS, Link, Remote, Request
-from multiraft.ranges.remote.client.transaction import QUIET_S
+from multiraft.remote import wire
+from multiraft.remote.driver import Driver, TrioDriver
+from multiraft.remote.failures import Failed, uncertain
+from multiraft.remote.hints import Hints
+from multiraft.remote.hosts import Hosts, Retry
+from multiraft.remote.link import CALLS, QUIET_S, Link, Request
+from multiraft.remote.settings import ATTEMPT_S, TIMEOUT_S, Remote, configure
 from multiraft.runtime.threads import require_trio, run_in_thread
 from multiraft.types import GroupId, Index
 
@@ -67,9 +66,13 @@ def for_cluster(remote: Remote) -> Remote:
     return replace(remote, path=wire.CLUSTER_PATH)
 
 
+def cluster_hosts(remote: Remote, driver: Driver) -> Hosts:
+    return Hosts(remote, driver, lambda key: ["end", key])
+
+
 @asynccontextmanager
 async def connected_cluster(remote: Remote) -> AsyncIterator[ClusterClient]:
-    with closing(Hosts(remote, TrioDriver())) as hosts:
+    with closing(cluster_hosts(remote, TrioDriver())) as hosts:
         await hosts.repeat(["ping"])
         yield ClusterClient(lambda: hosts)
 
@@ -98,7 +101,7 @@ class ClusterClient:
         if idempotency_key is None:
             return self._result(await self._send_once(["propose", key, data, None]))
         request = ["propose", key, data, raw_idempotency_key(idempotency_key)]
-        return self._result(await resend(self._hosts(), request, is_idempotent=True))
+        return self._result(await self._hosts().resend(request, is_idempotent=True))
 
     async def propose_many(self, proposals: Iterable[tuple[bytes, bytes]]) -> list[Any]:
         """Propose several `(key, data)` pairs and return their results in order.
@@ -128,7 +131,7 @@ class ClusterClient:
     async def create_range(self, start: bytes, end: bytes | None) -> GroupId:
         """Create a range with an empty machine, unless exactly this one exists. Returns its group's id."""
         check_range(start, end)
-        return int(await resend(self._hosts(), ["create_range", start, end], is_idempotent=True))
+        return int(await self._hosts().resend(["create_range", start, end], is_idempotent=True))
 
     async def drop_range(self, start: bytes, *, force: bool = False) -> None:
         """Permanently delete the range that starts at `start`. After `OutcomeUnknown`, call it again."""

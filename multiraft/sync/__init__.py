@@ -12,7 +12,7 @@ import inspect
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -21,21 +21,30 @@ from contextlib import (
     suppress,
 )
 from functools import partial, wraps
-from typing import Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
 
-from multiraft import cluster, public, ranges
+from multiraft import cluster, ranges
 from multiraft.bridge import drivers, members
 from multiraft.bridge.direct import BlockingDirect
 from multiraft.bridge.portal import Portal
-from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
+from multiraft.bridge.proxy import Attribute, Buffer, Proxy
+from multiraft.cluster.client import cluster_hosts, connected_cluster, for_cluster
 from multiraft.errors import HostClosed
+from multiraft.lazy import lazy_names
 from multiraft.ranges import Item
 from multiraft.ranges.everyday.bulk import Bulk, windows
 from multiraft.ranges.everyday.lease import CLEANUP_S
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.client.client import configure, connected
-from multiraft.ranges.remote.client.link import Remote
-from multiraft.served.client import connected_cluster, for_cluster
+from multiraft.ranges.remote.client.client import RemoteBackend, connected
+from multiraft.ranges.remote.client.hosts import DatabaseHosts
+from multiraft.remote.settings import Remote, configure
+
+if TYPE_CHECKING:
+    from multiraft.sync.embedded import Cluster, Group, Host, open_cluster, open_database, open_host
+else:
+    __getattr__, __dir__ = lazy_names(
+        __name__, {".embedded": "Cluster Group Host open_cluster open_database open_host"}
+    )
 
 __all__ = [
     "Cluster",
@@ -106,37 +115,6 @@ class Stream(BlockingProxy, Generic[R]):
             self._call(self._target.aclose)
 
 
-class Group(BlockingProxy, members.GroupMembers):
-    """A `multiraft.Group`."""
-
-    split = Awaited(public.Group.split, cast("type[Group]", Proxy))
-
-
-class Host(BlockingProxy, members.HostMembers):
-    """A `multiraft.Host`. `groups` and `leading` are copies."""
-
-    groups = Attribute[Mapping[int, Group]]()
-    leading = Attribute[Set[Group]]()
-    join_group = Awaited(public.Host.join_group, Group)
-    wait_group = Awaited(public.Host.wait_group, Group)
-    force_new_group = Awaited(public.Host.force_new_group, Group)
-    # mypy objects that their `**limits` could contain "self", but infers the right signatures.
-    start_group = Awaited(public.Host.start_group, Group)  # type: ignore[arg-type]
-    create_group = Awaited(public.Host.create_group, Group)  # type: ignore[arg-type]
-    restore_group = Awaited(public.Host.restore_group, Group)  # type: ignore[arg-type]
-    create_groups = Awaited(public.Host.create_groups, cast("Callable[[], dict[int, Group]]", dict))  # type: ignore[arg-type]
-
-    def group(self, group_id: int) -> Group:
-        """Return a group of this host. Raises: GroupNotFound."""
-        return Group(self._portal, self._portal.evaluate(partial(self._target.group, group_id)))
-
-
-class Cluster(BlockingProxy, members.ClusterMembers):
-    """A `multiraft.cluster.Cluster`."""
-
-    host = Attribute[Host](constant=True)
-
-
 class Transaction(BlockingProxy, members.TransactionMembers):
     """A `multiraft.ranges.Transaction`."""
 
@@ -189,7 +167,7 @@ class Snapshot(_Block, members.SnapshotMembers):
 class Database(BlockingProxy, members.DatabaseMembers):
     """A `multiraft.ranges.Database`, embedded or connected."""
 
-    cluster = Attribute[Cluster](constant=True)
+    cluster = Attribute["Cluster"](constant=True)
 
     def put_many(self, pairs: Iterable[tuple[bytes, bytes]] | Mapping[bytes, bytes]) -> None:
         """`put` any number of keys and values, in constant memory. It is not atomic."""
@@ -236,14 +214,7 @@ class Database(BlockingProxy, members.DatabaseMembers):
         return cast("R", steps.result)
 
 
-BlockingProxy._classes = {
-    Buffer: Stream,
-    ranges.Lock: Lock,
-    ranges.Snapshot: Snapshot,
-    public.Group: Group,
-    public.Host: Host,
-    cluster.Cluster: Cluster,
-}
+BlockingProxy._classes = {Buffer: Stream, ranges.Lock: Lock, ranges.Snapshot: Snapshot}
 
 
 def _check_plain(body: object, result: object) -> None:
@@ -335,9 +306,9 @@ _Connected._classes = {
 
 @contextmanager
 def _connected(remote: Remote) -> Iterator[Database]:
-    with closing(BlockingDirect(remote)) as direct:
+    with closing(BlockingDirect(remote, DatabaseHosts)) as direct:
         direct.run(direct.hosts().repeat, ["ping"])
-        yield _ConnectedDatabase(direct, direct.database)
+        yield _ConnectedDatabase(direct, ranges.Database(RemoteBackend(direct.remote, direct.hosts)))
 
 
 def _direct(settings: Callable[P, Remote]) -> Callable[P, AbstractContextManager[Database]]:
@@ -354,7 +325,7 @@ def _direct_cluster(settings: Callable[P, Remote]) -> Callable[P, AbstractContex
     @contextmanager
     @wraps(cluster.connect_cluster, assigned=("__name__", "__qualname__", "__doc__"))
     def connect(*args: P.args, **options: P.kwargs) -> Iterator[ClusterClient]:
-        with closing(BlockingDirect(for_cluster(settings(*args, **options)))) as direct:
+        with closing(BlockingDirect(for_cluster(settings(*args, **options)), cluster_hosts)) as direct:
             direct.run(direct.hosts().repeat, ["ping"])
             yield ClusterClient(direct, cluster.ClusterClient(direct.hosts))
 
@@ -376,8 +347,5 @@ def _bridged(
     return bridged
 
 
-open_database = _bridged(ranges.open_database, Database)
 connect = _direct(configure)
 connect_cluster = _direct_cluster(configure)
-open_host = _bridged(public.open_host, Host)
-open_cluster = _bridged(cluster.open_cluster, Cluster)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Set
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
@@ -16,22 +16,31 @@ from contextlib import (
     suppress,
 )
 from functools import partial, wraps
-from typing import Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
 
 import anyio
 
-from multiraft import cluster, public, ranges
+from multiraft import cluster, ranges
 from multiraft.bridge import members
 from multiraft.bridge.direct import AsyncioDirect
 from multiraft.bridge.portal import Job, Portal
-from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
+from multiraft.bridge.proxy import Attribute, Buffer, Proxy
+from multiraft.cluster.client import cluster_hosts, connected_cluster, for_cluster
 from multiraft.errors import HostClosed
+from multiraft.lazy import lazy_names
 from multiraft.ranges import Item
 from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.client.client import configure, connected
-from multiraft.ranges.remote.client.link import Remote
-from multiraft.served.client import connected_cluster, for_cluster
+from multiraft.ranges.remote.client.client import RemoteBackend, connected
+from multiraft.ranges.remote.client.hosts import DatabaseHosts
+from multiraft.remote.settings import Remote, configure
+
+if TYPE_CHECKING:
+    from multiraft.aio.embedded import Cluster, Group, Host, open_cluster, open_database, open_host
+else:
+    __getattr__, __dir__ = lazy_names(
+        __name__, {".embedded": "Cluster Group Host open_cluster open_database open_host"}
+    )
 
 __all__ = [
     "Cluster",
@@ -132,37 +141,6 @@ class Stream(AsyncProxy, Generic[R]):
             await self._call(self._target.aclose)
 
 
-class Group(AsyncProxy, members.GroupMembers):
-    """A `multiraft.Group`."""
-
-    split = Awaited(public.Group.split, cast("type[Group]", Proxy))
-
-
-class Host(AsyncProxy, members.HostMembers):
-    """A `multiraft.Host`. `groups` and `leading` are copies."""
-
-    groups = Attribute[Mapping[int, Group]]()
-    leading = Attribute[Set[Group]]()
-    join_group = Awaited(public.Host.join_group, Group)
-    wait_group = Awaited(public.Host.wait_group, Group)
-    force_new_group = Awaited(public.Host.force_new_group, Group)
-    # mypy objects that their `**limits` could contain "self", but infers the right signatures.
-    start_group = Awaited(public.Host.start_group, Group)  # type: ignore[arg-type]
-    create_group = Awaited(public.Host.create_group, Group)  # type: ignore[arg-type]
-    restore_group = Awaited(public.Host.restore_group, Group)  # type: ignore[arg-type]
-    create_groups = Awaited(public.Host.create_groups, cast("Callable[[], dict[int, Group]]", dict))  # type: ignore[arg-type]
-
-    def group(self, group_id: int) -> Group:
-        """Return a group of this host. Raises: GroupNotFound."""
-        return Group(self._portal, self._portal.evaluate(partial(self._target.group, group_id)))
-
-
-class Cluster(AsyncProxy, members.ClusterMembers):
-    """A `multiraft.cluster.Cluster`."""
-
-    host = Attribute[Host](constant=True)
-
-
 class Transaction(AsyncProxy, members.TransactionMembers):
     """A `multiraft.ranges.Transaction`."""
 
@@ -211,7 +189,7 @@ class Snapshot(_Block, members.SnapshotMembers):
 class Database(AsyncProxy, members.DatabaseMembers):
     """A `multiraft.ranges.Database`, embedded or connected."""
 
-    cluster = Attribute[Cluster](constant=True)
+    cluster = Attribute["Cluster"](constant=True)
 
     async def put_many(self, pairs: Pairs) -> None:
         """`put` any number of keys and values, in constant memory. It is not atomic."""
@@ -260,14 +238,7 @@ class Database(AsyncProxy, members.DatabaseMembers):
         return cast("R", steps.result)
 
 
-AsyncProxy._classes = {
-    Buffer: Stream,
-    ranges.Lock: Lock,
-    ranges.Snapshot: Snapshot,
-    public.Group: Group,
-    public.Host: Host,
-    cluster.Cluster: Cluster,
-}
+AsyncProxy._classes = {Buffer: Stream, ranges.Lock: Lock, ranges.Snapshot: Snapshot}
 
 
 class _Connected(AsyncProxy):
@@ -288,7 +259,7 @@ class _ConnectedSnapshot(_Connected, Snapshot):
 
 
 class _ConnectedTransaction(Transaction):
-    def __init__(self, portal: AsyncioDirect, target: ranges.Transaction) -> None:
+    def __init__(self, portal: AsyncioDirect[DatabaseHosts], target: ranges.Transaction) -> None:
         super().__init__(portal, target)
         self._loop = asyncio.get_running_loop()
 
@@ -347,9 +318,11 @@ def _direct(settings: Callable[P, Remote]) -> Callable[P, AbstractAsyncContextMa
     @wraps(ranges.connect, assigned=("__name__", "__qualname__", "__doc__"))
     async def connect(*args: P.args, **options: P.kwargs) -> AsyncIterator[Database]:
         _require_asyncio()
-        with closing(AsyncioDirect(await asyncio.to_thread(settings, *args, **options))) as direct:
+        with closing(
+            AsyncioDirect(await asyncio.to_thread(settings, *args, **options), DatabaseHosts)
+        ) as direct:
             await direct.hosts().repeat(["ping"])
-            yield _ConnectedDatabase(direct, direct.database)
+            yield _ConnectedDatabase(direct, ranges.Database(RemoteBackend(direct.remote, direct.hosts)))
 
     return connect
 
@@ -377,7 +350,7 @@ def _direct_cluster(settings: Callable[P, Remote]) -> Callable[P, AbstractAsyncC
     async def connect(*args: P.args, **options: P.kwargs) -> AsyncIterator[ClusterClient]:
         _require_asyncio()
         remote = for_cluster(await asyncio.to_thread(settings, *args, **options))
-        with closing(AsyncioDirect(remote)) as direct:
+        with closing(AsyncioDirect(remote, cluster_hosts)) as direct:
             await direct.hosts().repeat(["ping"])
             yield ClusterClient(direct, cluster.ClusterClient(direct.hosts))
 
@@ -400,8 +373,5 @@ def _bridged(
     return bridged
 
 
-open_database = _bridged(ranges.open_database, Database)
 connect = _direct(configure)
 connect_cluster = _direct_cluster(configure)
-open_host = _bridged(public.open_host, Host)
-open_cluster = _bridged(cluster.open_cluster, Cluster)

@@ -17,8 +17,8 @@ from weakref import WeakSet
 import h11
 
 from multiraft.failover import NEXT_ADDRESS_S, Failover, address_of, name_of, split
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.driver import Callback, Driver
+from multiraft.remote import wire
+from multiraft.remote.driver import Callback, Driver
 
 READ_BYTES: Final = 1 << 16
 

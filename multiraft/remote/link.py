@@ -9,12 +9,10 @@
 from __future__ import annotations
 
 import math
-import ssl
 import time
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
@@ -22,12 +20,13 @@ from websockets.utils import accept_key, generate_key
 
 from multiraft.database_errors import TransactionTooLarge
 from multiraft.errors import HostClosed, HostUnreachable, ProposalTooLarge
-from multiraft.failover import CLUSTER_HEADER, Failover, name_of
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.driver import Driver, Signal, wake
-from multiraft.ranges.remote.client.failures import Failed, broken, foreign, refused, reported
-from multiraft.ranges.remote.client.sockets import HttpConnection, Outcome, Response, Target
-from multiraft.ranges.remote.frames import SUBPROTOCOL, Frames
+from multiraft.failover import CLUSTER_HEADER, name_of
+from multiraft.remote import wire
+from multiraft.remote.driver import Driver, Signal, wake
+from multiraft.remote.failures import Failed, broken, foreign, refused, reported
+from multiraft.remote.frames import SUBPROTOCOL, Frames
+from multiraft.remote.settings import Remote
+from multiraft.remote.sockets import HttpConnection, Outcome, Response, Target
 from multiraft.values import dumps, loads
 
 CALLS, READS, ENDS, POLLS, LEASES = range(5)
@@ -43,35 +42,12 @@ TICKS: Final = 8
 """In `attempt_s`."""
 RECONNECT_S: Final = 1.0
 """After a failure, an older link is replaced, so that a load balancer can choose another host."""
+QUIET_S: Final = 1.0
+"""After this long without a request, a link is pinged before one that cannot be repeated."""
 POST_S_MAX: Final = 600.0
 UPGRADE_S_MAX: Final = 60.0
 
 _WRITE: Final = dumps(["write", 0, 0, 0])[:-3]
-
-
-@dataclass
-class Remote:
-    """A client's settings, and what it knows of its cluster. All its event loops share it.
-
-    Attributes:
-        direct: As in `connect`.
-        direct_requests: How many were sent to hinted hosts.
-        is_current: Every host takes stamps.
-        clock_offset_us: The cluster's time minus this machine's.
-        function_s: The longest `timeout_s` of the functions that were called.
-    """
-
-    failover: Failover
-    token: str | None = field(repr=False)
-    tls: ssl.SSLContext | None
-    timeout_s: float
-    attempt_s: float
-    direct: bool | None = None
-    direct_requests: int = 0
-    is_current: bool = False
-    clock_offset_us: int = 0
-    function_s: float = 0
-    path: str = wire.PATH
 
 
 class Request:

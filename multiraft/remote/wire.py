@@ -7,8 +7,6 @@ from typing import Any, Final, NoReturn
 
 from multiraft import cbor, database_errors, errors
 from multiraft.errors import MultiraftError, OutcomeUnknown, outcome_unknown
-from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.transactions.attempt import Restart
 from multiraft.values import REFUSED_TAG, Refused, copied, dumps, loads
 
 PATH: Final = "/db/v1"
@@ -16,7 +14,8 @@ CLUSTER_PATH: Final = "/cluster/v1"
 """For plain state machines. Only the methods differ."""
 MEDIA_TYPE: Final = "application/vnd.multiraft.db+cbor"
 """A web page cannot send this type to another origin without a preflight, which hosts do not grant."""
-BODY_BYTES_MAX: Final = BYTES_MAX + (2 << 20)
+BODY_BYTES_MAX: Final = 10 << 20
+"""The largest transaction, with room for its encoding."""
 REPLY_BYTES_MAX: Final = 512 << 20
 INLINE_BYTES_MAX: Final = 16 << 10
 """A longer request is decoded in a thread, so that heartbeats continue."""
@@ -36,7 +35,7 @@ REPORTED: Final = (MultiraftError, TypeError, ValueError)
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     kind.__name__: kind
-    for kind in (*vars(errors).values(), *vars(database_errors).values(), Restart, *REPORTED)
+    for kind in (*vars(errors).values(), *vars(database_errors).values(), *REPORTED)
     if isinstance(kind, type) and issubclass(kind, Exception)
 }
 

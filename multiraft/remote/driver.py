@@ -8,15 +8,14 @@ from __future__ import annotations
 import math
 import socket
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from typing import Any, Protocol
 
 import trio
 
-from multiraft.ranges.backend import Job
-
 Callback = Callable[[], None]
+Job = Callable[[], Coroutine[Any, Any, None]]
 
 
 class Signal(Protocol):

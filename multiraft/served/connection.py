@@ -16,12 +16,11 @@ from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTE
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
-from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
-from multiraft.ranges.remote.server.base import BaseService, is_read
-from multiraft.ranges.remote.server.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
-from multiraft.ranges.remote.server.sessions import Session
+from multiraft.remote import wire
+from multiraft.remote.frames import BATCH_BYTES, Frames
 from multiraft.runtime.poller import Standby
+from multiraft.served.base import BaseService, Sessions, is_read
+from multiraft.served.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.values import dumps
 
 READ_BYTES: Final = 1 << 16
@@ -41,7 +40,7 @@ class Connection:
         self._socket = self._stream.socket if isinstance(self._stream, trio.SocketStream) else None
         self._frames = Frames(is_client=False, body_bytes_max=service.request_bytes)
         self._requests: dict[int, _Request] = {}
-        self._sessions: set[Session] = set()
+        self._sessions: Sessions = set()
         self._reservations: list[Reservation] = []
         self._last_id = self._quiet_s = self._held = self._buffered = self._backlog = 0
         self._unsent = b""

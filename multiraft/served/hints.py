@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from time import thread_time
 from typing import Any, Final
@@ -17,8 +18,8 @@ from multiraft.config import normalize_address
 from multiraft.errors import MultiraftError
 from multiraft.failover import is_numeric, split
 from multiraft.groups.later import Later
-from multiraft.ranges.remote import wire
-from multiraft.ranges.requests.tasks import Tasks
+from multiraft.remote import wire
+from multiraft.remote.driver import Job
 from multiraft.types import GroupId
 
 ADDRESS: Final = "ranges-client-address"
@@ -55,9 +56,11 @@ class Guide:
         calls: Since then: those of other clients, and those of clients that may be kept here.
     """
 
-    def __init__(self, router: Router, tasks: Tasks, peers: Callable[[], list[str]] | None = None) -> None:
+    def __init__(
+        self, router: Router, spawn: Callable[[Job], None], peers: Callable[[], list[str]] | None = None
+    ) -> None:
         """`peers` lists the other hosts, if leaders follow their writers. Only then are clients kept."""
-        self.router, self.host, self._tasks, self._peers = router, router.host, tasks, peers
+        self.router, self.host, self._spawn, self._peers = router, router.host, spawn, peers
         self._addresses: dict[str, tuple[str | None, float]] = {}
         """The client addresses of other hosts, and when they were asked."""
         self.sole, self.looks, self.calls = SoleHost(), 0, [0, 0]
@@ -115,7 +118,7 @@ class Guide:
                 self._addresses.clear()
             address = address if now < asked_at + VALID_S else None
             self._addresses[leader] = address, now
-            self._tasks.try_soon(self._ask, leader, now)
+            self._spawn(partial(self._ask, leader, now))
         if address is not None and _is_local(split(address)[0]):  # on another machine, it is someone else's
             machine = split(leader)[0]
             if not (is_near and (_is_local(machine) or machine == split(self.host.address)[0])):

@@ -1,0 +1,24 @@
+"""A host's side of `Cluster.scan`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from multiraft.cluster.routing.router import Router
+from multiraft.errors import NoSuchRange
+
+
+async def ask_range(router: Router, key: bytes, request: Any) -> Sequence[Any]:
+    """The end of the key's range, and its answer. Without a range, only where the next one starts."""
+    try:
+        return [*await router.at_key(key, "query", [key, request, False, True], again=True)]
+    except NoSuchRange:
+        if (gap := router.table.allocation.gap_at(key)) is None:
+            raise
+        return [gap.end]
+
+
+async def probable_end(router: Router, key: bytes) -> bytes | None:
+    row = router.find(key)
+    return row.key_range.end if row is not None and key in row.key_range else None

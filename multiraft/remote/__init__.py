@@ -1,0 +1,1 @@
+"""The connection of `connect` and `connect_cluster`: wire format, links, hints and retries."""
