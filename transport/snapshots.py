@@ -18,7 +18,7 @@ from multiraft.errors import HostClosed, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
-from multiraft.runtime.shares import Lines
+from multiraft.runtime.shares import Limiter
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport import handshake
 from multiraft.transport.app import Answer, Body, Disconnected
@@ -51,12 +51,13 @@ class _Turns:
     """Slots for transfers. Peers take turns, as one may hang, and a group leaves a slot to the others."""
 
     def __init__(self, slots: int) -> None:
-        self._peers, self._groups, self._slots = Lines(slots), Lines(max(1, slots - 1)), trio.Semaphore(slots)
+        self._peers, self._groups = Limiter(share=slots), Limiter(share=max(1, slots - 1))
+        self._slots = trio.Semaphore(slots)
 
     @asynccontextmanager
     async def take(self, address: str, group: int) -> AsyncIterator[None]:
         # The peer comes first, or a group that waits for a hung one would keep its other members waiting.
-        async with self._peers.enter(address), self._groups.enter(group), self._slots:
+        async with self._peers.hold(address), self._groups.hold(group), self._slots:
             yield
 
 

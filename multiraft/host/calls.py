@@ -37,7 +37,7 @@ from multiraft.host.farewell import Farewell
 from multiraft.host.upper import UpperLayers
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
-from multiraft.runtime.shares import Lines, Places, Windows
+from multiraft.runtime.shares import Limiter
 from multiraft.scheduler.scheduler import Scheduler
 
 CALL: Final = "call"
@@ -148,10 +148,10 @@ class Calls:
         self._handlers: dict[str, Handler] = {}
         self._owners: dict[str, Owner] = {}
         """By name. All calls of any other name have one owner."""
-        self._places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
-        self._work_places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
+        self._places = Limiter(CALLS_MAX, reserve=CALLS_MAX // RESERVE_PART)
+        self._work_places = Limiter(CALLS_MAX, reserve=CALLS_MAX // RESERVE_PART)
         """Divided here too: a caller that gives up frees its own place, but not this one."""
-        self._windows = Windows(WINDOW_BYTES)
+        self._windows = Limiter(share=WINDOW_BYTES)
         self._number = own.first_number()
         self._calls: dict[int, _Call] = {}
         self._looking = False
@@ -162,7 +162,7 @@ class Calls:
         """Calls of other hosts that are worked on here, by host id and number: their share and owner."""
         self._sending: dict[str, int] = {}
         """By address, how many words wait for a link or for room in it."""
-        self._lines = Lines()
+        self._lines = Limiter(share=1)
         self._links_changed = trio.lowlevel.ParkingLot()
         self._frames = CallFrames(questions)
         nursery.start_soon(self._frames.run)
@@ -194,8 +194,8 @@ class Calls:
         owner, waiter = self._owner(name, body), TaskWaiter()
         load = self._load(address, name, owner, body)
         is_held_up = False
-        if load is not None and (is_held_up := not self._windows.try_take(*load)):
-            await self._windows.wait(*load)
+        if load is not None and (is_held_up := self._windows.try_take(*load) is None):
+            await self._windows.take(*load)
         try:
             call = self._new_call(address, waiter, await self._places.take(owner))
         except BaseException:
@@ -231,7 +231,7 @@ class Calls:
         if share is None:
             return None
         load = self._load(address, name, owner, body)
-        if load is not None and not self._windows.try_take(*load):
+        if load is not None and self._windows.try_take(*load) is None:
             self._places.give_back(share)
             return None
         later = Later()
@@ -342,7 +342,7 @@ class Calls:
         try:
             # Calls are tried one at a time, as each try encodes the whole body. Their owners take turns.
             with trio.move_on_after(REACH_S):
-                async with self._lines.enter((address, owner)), self._lines.enter((address,)):
+                async with self._lines.hold((address, owner)), self._lines.hold((address,)):
                     await self._send_in_turn(address, topic, row, body, doubts_at)
                     return
         finally:

@@ -28,7 +28,7 @@ SLACK = 6
 
 def is_unused():
     budget = answers._budget.get()
-    return not (budget.held or budget.held_by or budget.deferred)
+    return not (budget.held or budget.shares._held or budget.deferred)
 
 
 @pytest.mark.parametrize("stale", [False, True])

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.runtime.shares import Lines
+from multiraft.runtime.shares import Limiter
 
 BUDGET_BYTES: Final = 16 << 20
 SHARE_BYTES: Final = 1 << 20
@@ -33,14 +33,9 @@ class _Budget:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.held = 0
-        self.held_by: dict[Hashable, int] = {}
+        self.shares = Limiter(share=SHARE_BYTES)
         self.deferred: dict[Hashable, list[BudgetedQuery]] = {}
-        self.lines = Lines(RETRYING_MAX)
-
-    def add(self, group: Hashable, size: int) -> None:
-        self.held += size
-        if own := self.held_by.pop(group, 0) + size:
-            self.held_by[group] = own
+        self.lines = Limiter(share=RETRYING_MAX)
 
 
 _budget = trio.lowlevel.RunVar[_Budget | None]("answers")
@@ -66,19 +61,20 @@ class BudgetedQuery:
             with budget.lock:
                 if not self._is_released:  # its task may have been cancelled meanwhile
                     self._size = size
-                    budget.add(self._group, size)
+                    budget.held += size
+                    budget.shares.charge(self._group, size)
         return answer
 
     def _must_wait(self) -> bool:
         budget = self._budget
         with budget.lock:
             is_oldest = self in budget.deferred.get(self._group, [])[:1]
-            return budget.held_by.get(self._group, 0) >= SHARE_BYTES and not is_oldest
+            return not (is_oldest or budget.shares.has_room(self._group))
 
     @asynccontextmanager
     async def retrying(self) -> AsyncIterator[None]:
         budget = self._budget
-        async with budget.lines.enter(self._group):
+        async with budget.lines.hold(self._group):
             (line := budget.deferred.setdefault(self._group, [])).append(self)
             try:
                 yield
@@ -91,7 +87,8 @@ class BudgetedQuery:
         with self._budget.lock:
             self._is_released = True
             if self._size:
-                self._budget.add(self._group, -self._size)
+                self._budget.held -= self._size
+                self._budget.shares.give_back(self._group, self._size)
 
 
 def estimated_bytes(value: Any, depth: int = 4) -> int:

@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
-from multiraft.runtime.shares import Reserve
+from multiraft.runtime.shares import Limiter
 
 BATCH_REQUESTS: Final = 256
 BATCH_BYTES: Final = 1 << 18
@@ -136,7 +136,7 @@ class Batcher:
         self.scheduled = False
         """The sender has been told of all that is unsent. It resets this if it decides to wait for more."""
         self.pending_bytes = 0
-        self._reserve = Reserve(PENDING_BYTES_MAX // RESERVE_PART)
+        self._reserve = Limiter(reserve=PENDING_BYTES_MAX // RESERVE_PART)
         self._reserved: dict[Routed, tuple[int, int]] = {}
         """Requests in the reserve, with their groups and bytes."""
 
@@ -152,7 +152,7 @@ class Batcher:
 
     def _take_reserve(self, request: Routed) -> bool:
         share = self._ranges.find(request.key).group, request.size + REQUEST_BYTES
-        if is_taken := self._reserve.take(*share):
+        if is_taken := self._reserve.try_take(*share) is not None:
             self._reserved[request] = share
         return is_taken
 

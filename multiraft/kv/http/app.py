@@ -53,7 +53,7 @@ from multiraft.kv.ranges import encode_key
 from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
 from multiraft.ranges import KEYS_MAX, Abort, Database, Function, Refused, TransactionTooLarge, serve_clients
-from multiraft.runtime.shares import Slots
+from multiraft.runtime.shares import slots
 from multiraft.stamps import ATTEMPT_HEADER, stamp_in
 
 POST_BYTES_MAX: Final = 4 << 20
@@ -158,7 +158,7 @@ class _Store:
         self.app, self.db, self.host = app, db, db.cluster.host
         self.not_ready = not_ready
         self.timeout_s = timeout_s
-        self._scans = Slots(SCANS_MAX)
+        self._scans = slots(SCANS_MAX)
         self._stale_reads = trio.CapacityLimiter(STALE_READS_MAX)
         self._threads = trio.CapacityLimiter(THREADS_MAX)
 

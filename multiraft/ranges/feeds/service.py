@@ -27,7 +27,7 @@ from multiraft.ranges.requests.replica import reachable
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
-from multiraft.runtime.shares import Slots
+from multiraft.runtime.shares import slots
 
 READERS_MAX: Final = 32
 """Feeds of this host that collect a page at the same time, which bounds their memory. See `Slots`."""
@@ -46,7 +46,7 @@ class Feeds:
         self.router, self.tasks = sender.router, sender.tasks
         self._replicas, self._proposer, self._polls = sender.replicas, sender.proposer, polls
         self._peers = sender.peers
-        self.reading = Slots(READERS_MAX)
+        self.reading = slots(READERS_MAX)
         self._watchers: dict[tuple[Piece, ...], dict[Watcher, None]] = {}
         self._replicas.register(READ, self._serve_page)
         self._replicas.register(WATCH, self._serve_watch)

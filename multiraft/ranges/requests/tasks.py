@@ -11,7 +11,7 @@ import trio
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
 from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.ranges.requests.partial_reads import PartialReads
-from multiraft.runtime.shares import Lines, Places
+from multiraft.runtime.shares import Limiter, slots
 from multiraft.types import GroupId
 
 A = TypeVar("A")
@@ -53,36 +53,23 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
     return [results[at] for at in range(len(arguments))]
 
 
-class _FunctionThreads:
-    def __init__(self) -> None:
-        self.places, self.all = Places(FUNCTIONS_MAX, reserve=1), trio.Semaphore(2 * FUNCTIONS_MAX)
-        self.lines, self.starting = Lines(), trio.Semaphore(1)
-        self.started, self.ended = -inf, trio.Event()
-
-
 class _Slot:
     """The limiter of one job. trio releases it when the thread ends, even long after a cancellation."""
 
-    def __init__(self, threads: _FunctionThreads, group: GroupId) -> None:
-        self._threads, self._group, self._ended = threads, group, trio.Event()
+    def __init__(self, tasks: Tasks, group: GroupId) -> None:
+        self._tasks, self._group, self._ended = tasks, group, trio.Event()
 
     async def acquire_on_behalf_of(self, _: object) -> None:
-        threads = self._threads
-        self._place = await threads.places.take(self._group)
+        self._grant = await self._tasks.function_slots.take(self._group)
         try:
-            async with threads.lines.enter(self._group), threads.starting:
-                with trio.move_on_at(threads.started + HEAD_START_S):
-                    await threads.ended.wait()
-                await threads.all.acquire()
-                threads.started, threads.ended = trio.current_time(), self._ended
+            await self._tasks.wait_head_start(self._group, self._ended)
         except BaseException:
-            threads.places.give_back(self._place)
+            self._tasks.function_slots.give_back(self._grant)
             raise
 
     def release_on_behalf_of(self, _: object) -> None:
         self._ended.set()
-        self._threads.all.release()
-        self._threads.places.give_back(self._place)
+        self._tasks.function_slots.give_back(self._grant)
 
 
 class Tasks:
@@ -93,10 +80,10 @@ class Tasks:
         self.closed = False
         self.running = 0
         self.partial_reads = PartialReads()
-        self._readers = trio.CapacityLimiter(READERS_MAX)
-        self._functions, self._in_turn = _FunctionThreads(), trio.CapacityLimiter(1)
-        self._function_lines, self._reader_lines = Lines(), Lines(READERS_MAX)
-        self._turn = trio.Semaphore(1)
+        self.function_slots, self._starting = slots(FUNCTIONS_MAX), Limiter(1)
+        self._last_started, self._last_ended = -inf, trio.Event()
+        self._turn, self._in_turn = Limiter(1), trio.CapacityLimiter(1)
+        self._reader_lines, self._readers = Limiter(share=READERS_MAX), trio.CapacityLimiter(READERS_MAX)
 
     def check_open(self) -> None:
         if self.closed:
@@ -126,12 +113,19 @@ class Tasks:
         """Ranges take turns."""
         if in_turn:
             # The limiter alone could start the next job while this one's result is still being copied.
-            async with self._function_lines.enter(group), self._turn:
+            async with self._turn.hold(group):
                 return await trio.to_thread.run_sync(job, limiter=self._in_turn, abandon_on_cancel=True)
-        slot: Any = _Slot(self._functions, group)
+        slot: Any = _Slot(self, group)
         return await trio.to_thread.run_sync(job, limiter=slot, abandon_on_cancel=True)
+
+    async def wait_head_start(self, group: GroupId, ended: trio.Event) -> None:
+        """Wait until a slow function may start. The next one then waits for `ended`."""
+        async with self._starting.hold(group):
+            with trio.move_on_at(self._last_started + HEAD_START_S):
+                await self._last_ended.wait()
+            self._last_started, self._last_ended = trio.current_time(), ended
 
     async def in_thread(self, job: Callable[[], R], group: GroupId = 0) -> R:
         """Ranges take turns. Background work, which names no range, counts as one more."""
-        async with self._reader_lines.enter(group):
+        async with self._reader_lines.hold(group):
             return await trio.to_thread.run_sync(job, limiter=self._readers, abandon_on_cancel=True)

@@ -29,7 +29,7 @@ from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.remote import wire
-from multiraft.runtime.shares import Slots
+from multiraft.runtime.shares import Limiter
 from multiraft.values import dumps
 
 READ_BYTES: Final = 256
@@ -42,7 +42,9 @@ ENDED: Final = "this attempt of the transaction has ended"
 
 
 class Coordination:
-    def __init__(self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: Slots) -> None:
+    def __init__(
+        self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: Limiter
+    ) -> None:
         self._backend, self._sessions, self._arguments, self._scans = backend, sessions, arguments, scans
         self._once = Once(backend)
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()

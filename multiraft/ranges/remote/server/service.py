@@ -29,7 +29,7 @@ from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.remote import wire
 from multiraft.remote.wire import POLL_S
-from multiraft.runtime.shares import Slots
+from multiraft.runtime.shares import slots
 from multiraft.served.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService, is_read
 from multiraft.served.hints import Guide
 from multiraft.values import dumps
@@ -54,7 +54,7 @@ class Service(BaseService):
         super().__init__(db.node, guide, not_ready, memory, request_bytes)
         self.sessions = Sessions(self._backend.tasks, memory)
         self._arguments, self._once = Arguments(self._backend, functions), Once(self._backend)
-        self._scans = Slots(SCANS_MAX)
+        self._scans = slots(SCANS_MAX)
         self._transactions = Coordination(self._backend, self.sessions, self._arguments, self._scans)
         self._host.answer(STEP, self._serve_step)
         self._feeds: dict[tuple[object, ...], tuple[Feed, int]] = {}
