@@ -32,7 +32,7 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostState, Table
 from multiraft.cluster.planning.layout import ROOM_MAX
 from multiraft.cluster.planning.pace import BESIDE_LEADERS, Brake, Window, pace_of_copies, pace_of_leaders
-from multiraft.cluster.planning.planner import Plan, plan
+from multiraft.cluster.planning.planner import plan
 from multiraft.cluster.planning.presence import (
     BEHIND,
     CLOSING,
@@ -45,6 +45,7 @@ from multiraft.cluster.planning.presence import (
     Report,
     report_s,
 )
+from multiraft.cluster.planning.rounds import Plan
 from multiraft.cluster.planning.status import ClusterStatus, Judged, status_of
 from multiraft.cluster.planning.views import Views, host_views, small_neighbours
 from multiraft.cluster.planning.writers import NOTHING, Writing

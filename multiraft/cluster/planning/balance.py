@@ -9,16 +9,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from statistics import fmean
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from multiraft.cluster.planning.copysets import Copyset
 from multiraft.cluster.planning.layout import UP, GroupView, Measure, crowding
 from multiraft.cluster.planning.occupancy import first_and_some
 from multiraft.cluster.planning.presence import Burden
+from multiraft.cluster.planning.rounds import Round
 from multiraft.types import GroupId
-
-if TYPE_CHECKING:
-    from multiraft.cluster.planning.planner import _Planner
 
 LOOKS_MAX: Final = 64
 """Ranges of one copyset that are compared for a move, and ranges in none that may fail to find a place."""
@@ -30,7 +28,7 @@ COLLECT: Final = "move a range into a copyset"
 class Balance:
     """Adds its moves to the plan of one round."""
 
-    def __init__(self, round_: _Planner) -> None:
+    def __init__(self, round_: Round) -> None:
         self.round, self.sets = round_, round_.sets
         self.hosts, self.groups, self.wanted = round_.hosts, round_.groups, round_.wanted
         self.uniting = {group for row in round_.small for group in row}

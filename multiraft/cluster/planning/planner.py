@@ -17,18 +17,15 @@ have a majority; the directory refuses what exceeds its limits.
 
 from __future__ import annotations
 
-import random
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import cached_property
-from itertools import chain
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.planning.balance import Balance
-from multiraft.cluster.planning.copysets import Copyset
 from multiraft.cluster.planning.layout import (
     DRAINING,
     GONE,
@@ -41,19 +38,22 @@ from multiraft.cluster.planning.layout import (
     least_crowding,
     shared_by,
 )
-from multiraft.cluster.planning.occupancy import Occupancy, first_and_some
-from multiraft.cluster.planning.presence import Burden, report_s
+from multiraft.cluster.planning.occupancy import first_and_some
+from multiraft.cluster.planning.presence import Burden
+from multiraft.cluster.planning.rounds import (
+    CLOSE,
+    DROPPED,
+    FOLLOWS,
+    MISSING,
+    ON_LEAVING,
+    STRANDED,
+    SURPLUS,
+    WHY,
+    Plan,
+    Round,
+)
 from multiraft.types import GroupId
 
-COPIES_BAND: Final = 0.05
-"""Two hosts whose copies differ by less than this part of an average host's are equal."""
-LEADERS_BAND: Final = 0.08
-LOAD_BAND: Final = 0.20
-LOAD_LEAST: Final = 250
-"""Operations between two reports that an average host counts as having. Among fewer, chance makes the
-differences."""
-FOLLOWS: Final = 0.4
-"""What a write costs a follower, as a part of what it costs the leader."""
 LOOKS_MAX: Final = 64
 """Groups of one host that are looked at in a round, for balance."""
 GATHERED_MAX: Final = 8
@@ -62,36 +62,7 @@ nobody knows."""
 FULLEST_MAX: Final = 64
 """Hosts whose leaders are looked at in a round, for balance."""
 
-MISSING, STRANDED, ON_LEAVING, CLOSE, SURPLUS = range(5)
-"""What may be wrong with where a group is; the worst first."""
-WHY: Final = (
-    "add a missing replica",
-    "cancel a blocked move",
-    "move a replica off a draining host",
-    "spread replicas over failure domains",
-)
-DROPPED: Final = "remove an unneeded replica"
 FOLLOW: Final = "move a leader to its writer"
-
-
-class Plan(NamedTuple):
-    """What is to change."""
-
-    hosts: dict[GroupId, tuple[int, ...]]
-    """New targets."""
-    leaders: dict[GroupId, int]
-    """Hosts that groups are handed to."""
-    why: Counter[str]
-    copies_left: int = 0
-    """Copies that are to move before all is well: these, and those of rounds to come."""
-    leaders_left: int = 0
-    followed: AbstractSet[GroupId] = frozenset()
-    """Groups that their writers are to lead."""
-
-    @property
-    def mends(self) -> bool:
-        """Whether it is about copies that are missing or in danger. Other moves can wait."""
-        return any(self.why[each] for each in (*WHY, DROPPED))
 
 
 def plan(
@@ -113,74 +84,24 @@ def plan(
         most: So many copies may begin to move now; no further places are looked for. Default: all.
         converts: Whether ranges move only to be in a copyset. If not, they do so when they move anyway.
     """
-    return _Planner(by_average(hosts), groups, settings, turn, small, most).run(converts=converts)
+    return _Planner(Round(by_average(hosts), groups, settings, turn, small, most)).run(converts=converts)
 
 
 class _Planner:
-    """One round. Its counts follow each decision, so that the next one sees what came of those before."""
+    """The steps of one round, the most urgent first."""
 
-    def __init__(
-        self,
-        hosts: Mapping[int, HostView],
-        groups: Mapping[GroupId, GroupView],
-        settings: Settings,
-        turn: int,
-        small: Sequence[Sequence[GroupId]],
-        most: float,
-    ) -> None:
-        self.most = most
-        self.hosts, self.groups, self.settings = hosts, groups, settings
-        self.wanted = settings.copies
-        self.random = random.Random(turn)
-        self.plan = Plan({}, {}, Counter())
-        self.up = [number for number, host in hosts.items() if host.state is UP]
-        self.preferred = {number for number in self.up if hosts[number].zone in settings.leader_zones}
-        """Hosts in `leader_zones`. Balance takes neither a leader nor a group's last replica from there."""
-        rows = groups.values()
-        self.small = small
-        self.ending = {group for row in small for group in row[1:]}
-        """Groups that others are about to take in. They count as taken in: else balance would make room for
-        them, and take that back."""
-        self.sets = Occupancy(hosts, groups, self.ending, self.wanted, self.preferred, self.random)
-        staying = [row for id_, row in groups.items() if id_ not in self.ending] if small else rows
-        self.copies = Counter(chain.from_iterable([row.hosts for row in staying]))
-        self.leaders = Counter([row.leader if row.leader in row.hosts else row.seat for row in rows])
-        self.load: defaultdict[int, float] = defaultdict(float)
-        self.served = self.load if self.wanted == 2 else defaultdict[int, float](float)
-        """The load if all replicas took turns to lead. So no data moves because of where leaders are. Of two
-        replicas only one can lead."""
-        self.part = FOLLOWS if self.wanted == 2 else FOLLOWS + (1 - FOLLOWS) / self.wanted
-        """Of a group's load, what each replica adds to that."""
-        self.repairing: set[int] = set()
-        """Hosts that replace lost replicas. Balance would take their time."""
-        self.arriving: Counter[int] = Counter()
-        self.sending = Counter[int]()
-        """Replicas on their way, by the host of their leader."""
-        self.stuck = Counter[int]()
-        """On their way without a leader. They cost a host nothing, but the directory's limit counts them."""
-        for row in rows:
-            if row.load:
-                self.count_load(row.hosts, row.load)
-                self.load[row.seat] += row.load * (1 - FOLLOWS)
-            if row.coming:  # without a leader it stays on its way, and must not keep others back
-                (self.arriving if row.leader else self.stuck).update(row.coming)
-                self.sending[row.leader] += len(row.coming)
-                if row.leader and any(hosts[h].state is GONE for h in row.leaving):
-                    self.repairing.update((row.leader, *row.coming))
-        room = sum(hosts[number].capacity for number in self.up) or 1.0
-        load_mean = max(LOAD_LEAST / report_s(settings), sum(self.load.values()) / room)
-        self.by_copies = Measure(hosts, self.copies, max(1.0, len(staying) * self.wanted / room), COPIES_BAND)
-        self.by_leaders = Measure(hosts, self.leaders, max(1.0, len(groups) / room), LEADERS_BAND)
-        self.by_load = Measure(hosts, self.load, load_mean, LOAD_BAND)
-        self.by_served = Measure(hosts, self.served, load_mean, LOAD_BAND)
-        self.followed: set[GroupId] = set()
+    def __init__(self, round_: Round) -> None:
+        self.round, self.plan, self.sets = round_, round_.plan, round_.sets
+        self.hosts, self.groups, self.wanted = round_.hosts, round_.groups, round_.wanted
 
     def run(self, *, converts: bool) -> Plan:
-        if not self.up:
+        if not self.round.up:
             return self.plan
         converts &= self.sets.is_scattered
-        copies = min(self.sets.misplaced(), len(self.groups) if converts else self.lacking(self.by_copies))
-        leaders = 0 if self.preferred else self.lacking(self.by_leaders)
+        copies = min(
+            self.sets.misplaced(), len(self.groups) if converts else self.lacking(self.round.by_copies)
+        )
+        leaders = 0 if self.round.preferred else self.lacking(self.round.by_leaders)
         self.lead_elsewhere()
         self.lead_in_zones()
         self.follow_writers()
@@ -188,43 +109,23 @@ class _Planner:
         copies = max(copies, self.mend())
         self.gather()
         self.balance_leaders()
-        balance = Balance(self)
+        balance = Balance(self.round)
         balance.collect_strays(always=converts)
         balance.balance_copysets()
         plan = self.plan
         return plan._replace(
             copies_left=max(copies, len(plan.hosts)),
             leaders_left=max(leaders, len(plan.leaders)),
-            followed=self.followed,
+            followed=self.round.followed,
         )
 
     def lacking(self, measure: Measure) -> int:
         """How many all hosts together are short of an even share."""
-        return int(sum(max(0.0, self.hosts[h].capacity * measure.mean - measure.amounts[h]) for h in self.up))
-
-    def fullness(self, host: int) -> float:
-        return self.by_copies.share(host) + self.by_served.share(host)
-
-    def count_load(self, hosts: Iterable[int], load: float) -> None:
-        for host in hosts:
-            self.load[host] += load * FOLLOWS
-            if self.served is not self.load:
-                self.served[host] += load * self.part
+        return int(
+            sum(max(0.0, self.hosts[h].capacity * measure.mean - measure.amounts[h]) for h in self.round.up)
+        )
 
     # --- leaders --------------------------------------------------------------------------------------
-
-    def hand_over(self, group: GroupId, target: int, why: str) -> None:
-        row = self.groups[group]
-        self.plan.leaders[group] = target
-        self.plan.why[why] += 1
-        self.count_leader(row, target)
-
-    def count_leader(self, row: GroupView, target: int) -> None:
-        self.leaders[row.leader] -= 1
-        self.leaders[target] += 1
-        moved = row.load * (1 - FOLLOWS)
-        self.load[row.leader] -= moved
-        self.load[target] += moved
 
     def lead_elsewhere(self) -> None:
         """Leaders leave draining and slow hosts at once, and go to where they may stay.
@@ -234,7 +135,7 @@ class _Planner:
         leaving = {
             number
             for number, host in self.hosts.items()
-            if (host.state is DRAINING or host.slow or host.lacks_functions) and self.leaders[number]
+            if (host.state is DRAINING or host.slow or host.lacks_functions) and self.round.leaders[number]
         }
         parted = {number for number, host in self.hosts.items() if host.parted}
         if not leaving and not parted:
@@ -251,26 +152,29 @@ class _Planner:
                 continue
             ready = [h for h in others if self.hosts[h].ready] or others
             if ready:
-                self.hand_over(group, self.best_leader(ready), f"move a leader off a {why} host")
+                self.round.hand_over(group, self.best_leader(ready), f"move a leader off a {why} host")
 
     def best_leader(self, hosts: Sequence[int]) -> int:
-        return min(hosts, key=lambda h: (h not in self.preferred, self.leaders[h] / self.hosts[h].capacity))
+        return min(
+            hosts,
+            key=lambda h: (h not in self.round.preferred, self.round.leaders[h] / self.hosts[h].capacity),
+        )
 
     def lead_in_zones(self) -> None:
         """Only to hosts that `lead_elsewhere` would leave a leader on, or it would go back and forth."""
-        healthy = {h for h in self.preferred if self.hosts[h].takes_part}
+        healthy = {h for h in self.round.preferred if self.hosts[h].takes_part}
         for group, row in self.groups.items() if healthy else ():
-            if row.leader and row.leader not in self.preferred and group not in self.plan.leaders:
+            if row.leader and row.leader not in self.round.preferred and group not in self.plan.leaders:
                 fit = [h for h in self.successors(row) if h in healthy and self.reaches_all(h, row)]
                 if fit:
-                    self.hand_over(group, self.best_leader(fit), "move a leader to a preferred zone")
+                    self.round.hand_over(group, self.best_leader(fit), "move a leader to a preferred zone")
 
     def follow_writers(self) -> None:
         """Balance ignores these leaderships, or it would move other ranges and replicas to offset them."""
-        for number in self.up:
+        for number in self.round.up:
             host = self.hosts[number]
             if not (host.ready and host.balances_leaders) or (
-                self.preferred and number not in self.preferred
+                self.round.preferred and number not in self.round.preferred
             ):
                 continue
             for group in sorted(host.writes):
@@ -282,13 +186,10 @@ class _Planner:
                 if row.leader != number:
                     if number not in self.successors(row) or not self.hosts[row.leader].balances_leaders:
                         continue
-                    self.hand_over(group, number, FOLLOW)
-                self.followed.add(group)
-                self.leaders[number] -= 1
-                self.load[number] -= row.load * (1 - FOLLOWS)
-
-    def leaves_zones(self, before: Sequence[int], after: Sequence[int]) -> bool:
-        return not self.preferred.isdisjoint(before) and self.preferred.isdisjoint(after)
+                    self.round.hand_over(group, number, FOLLOW)
+                self.round.followed.add(group)
+                self.round.leaders[number] -= 1
+                self.round.load[number] -= row.load * (1 - FOLLOWS)
 
     def reaches_all(self, host: int, row: GroupView) -> bool:
         """Whether the host can talk with those of all copies, as far as they are up."""
@@ -299,22 +200,17 @@ class _Planner:
 
         If need be that is one whose copy is to go: its move may wait for a member that hears no leader now.
         """
-        going = [h for h in row.leaving if h in self.hosts and h != row.leader and self.may_lead(h)]
+        going = [h for h in row.leaving if h in self.hosts and h != row.leader and self.round.may_lead(h)]
         fit = [h for h in self.successors(row) if self.reaches_all(h, row)]
         going = [h for h in going if row.leader not in self.hosts[h].parted]
         return fit or [h for h in going if self.reaches_all(h, row)]
-
-    def may_lead(self, host: int) -> bool:
-        """Whether leaders may be on the host. One with a full disk would hand them back."""
-        view = self.hosts[host]
-        return view.state is UP and not (view.slow or view.lacks_functions) and view.burden is not Burden.FULL
 
     def successors(self, row: GroupView) -> list[int]:
         """Who may lead the group instead of its leader's host, which has to reach them to hand it over."""
         return [
             host
             for host in row.hosts
-            if self.may_lead(host)
+            if self.round.may_lead(host)
             and host != row.leader
             and host not in row.coming
             and host not in row.learners
@@ -324,28 +220,30 @@ class _Planner:
     def balance_leaders(self) -> None:
         """From each host that leads, or does, much more than another one."""
         hosts = self.hosts
-        measures = self.by_leaders, self.by_load
-        lows = [(each, min(map(each.share, self.up)) + each.band) for each in measures]
-        above = {h: max(each.share(h) - low for each, low in lows) for h in self.up}
-        sources = [h for h in self.up if hosts[h].balances_leaders and above[h] >= 0]
+        measures = self.round.by_leaders, self.round.by_load
+        lows = [(each, min(map(each.share, self.round.up)) + each.band) for each in measures]
+        above = {h: max(each.share(h) - low for each, low in lows) for h in self.round.up}
+        sources = [h for h in self.round.up if hosts[h].balances_leaders and above[h] >= 0]
         willing = {h for h, host in hosts.items() if host.balances_leaders and host.ready}
-        for source in first_and_some(sorted(sources, key=lambda h: -above[h]), FULLEST_MAX, self.random):
-            takers = willing & self.preferred if source in self.preferred else willing
-            for group in self.random.sample(self.led[source], min(LOOKS_MAX, len(self.led[source]))):
+        for source in first_and_some(
+            sorted(sources, key=lambda h: -above[h]), FULLEST_MAX, self.round.random
+        ):
+            takers = willing & self.round.preferred if source in self.round.preferred else willing
+            for group in self.round.random.sample(self.led[source], min(LOOKS_MAX, len(self.led[source]))):
                 row = self.groups[group]
-                if not row.settled or group in self.followed:
+                if not row.settled or group in self.round.followed:
                     continue
                 if group in self.plan.leaders or group in self.plan.hosts:
                     continue
                 best, target = 0.0, 0
                 for other in self.successors(row):
                     if other in takers and self.reaches_all(other, row):
-                        gain = self.by_leaders.gain(source, other, 1)
-                        gain += self.by_load.gain(source, other, row.load * (1 - FOLLOWS))
+                        gain = self.round.by_leaders.gain(source, other, 1)
+                        gain += self.round.by_load.gain(source, other, row.load * (1 - FOLLOWS))
                         if gain > best:
                             best, target = gain, other
                 if target:
-                    self.hand_over(group, target, "rebalance leaders")
+                    self.round.hand_over(group, target, "rebalance leaders")
 
     @cached_property
     def led(self) -> Mapping[int, list[GroupId]]:
@@ -355,32 +253,6 @@ class _Planner:
         return found
 
     # --- copies ---------------------------------------------------------------------------------------
-
-    def move(self, group: GroupId, hosts: tuple[int, ...], why: str) -> None:
-        row = self.groups[group]
-        self.plan.hosts[group] = hosts
-        self.sets.move(group, hosts)
-        self.plan.why[why] += 1
-        if row.is_alone and len(hosts) <= 2 and row.seat not in hosts:
-            self.count_leader(row._replace(leader=row.seat), hosts[0])
-        one = group not in self.ending
-        for host in set(row.hosts).difference(hosts):
-            self.copies[host] -= one
-            self.count_load([host], -row.load)
-        for host in set(hosts).difference(row.hosts):
-            self.copies[host] += one
-            self.count_load([host], row.load)
-            self.arriving[host] += 1
-            self.sending[row.leader] += 1
-        if any(self.hosts[host].state is GONE for host in row.hosts):
-            self.repairing.update((row.leader, *{*hosts}.difference(row.hosts)))
-
-    def open_to(self, host: int) -> bool:
-        """Whether the host may be given one more copy now."""
-        view = self.hosts[host]
-        return view.ready and self.arriving[host] < min(
-            view.room, self.settings.arriving_max - self.stuck[host]
-        )
 
     def is_cut_off(self, host: int, row: GroupView) -> bool:
         """Whether the group's leader cannot reach the host, and nobody who can is to take over."""
@@ -411,7 +283,7 @@ class _Planner:
         while len(stay) > self.wanted:
             _, worst = min((self.worth(host, stay, row), host) for host in stay)
             stay = tuple(host for host in stay if host != worst)
-        self.move(group, stay, why)
+        self.round.move(group, stay, why)
 
     def adopt(self) -> None:
         """Groups that need a target get the hosts where they are, and others for members on no known one.
@@ -419,11 +291,11 @@ class _Planner:
         for group, row in self.groups.items():
             if row.adrift and row.leader and group not in self.plan.hosts:
                 on, least = row.hosts, min(self.wanted, row.adrift)
-                targets = [*filter(self.open_to, self.up)]
+                targets = [*filter(self.round.open_to, self.round.up)]
                 while len(on) < least and (more := self.choose(row._replace(hosts=on), [0], targets)):
                     on = (*on, more[-1])
                 if len(on) >= least:  # the directory takes no fewer
-                    self.move(group, on, WHY[MISSING])
+                    self.round.move(group, on, WHY[MISSING])
 
     def worth(self, host: int, on: tuple[int, ...], row: GroupView) -> tuple[float, ...]:
         """Of a copy, beside those on `on`: on hosts that stay and answer, away from others, the leader's."""
@@ -434,22 +306,26 @@ class _Planner:
         return (
             *stays,
             -close,
-            self.leaves_zones(on, others),
+            self.round.leaves_zones(on, others),
             host not in row.coming,
             host == row.leader,
-            -self.fullness(host),
+            -self.round.fullness(host),
         )
 
     def mend(self) -> int:
         """Copies that are missing, cannot arrive, are on draining hosts, too close together, or too many; in
         this order. Returns how many there are, or were."""
         least = least_crowding(self.hosts, self.wanted)
-        ready = {h for h in self.up if self.hosts[h].ready and self.stuck[h] < self.settings.arriving_max}
-        targets = [h for h in ready if self.open_to(h)]
+        ready = {
+            h
+            for h in self.round.up
+            if self.hosts[h].ready and self.round.stuck[h] < self.round.settings.arriving_max
+        }
+        targets = [h for h in ready if self.round.open_to(h)]
         refused: set[object] = set()
         faults = self.faults(least)
         for part, _, group in faults:
-            if len(self.plan.hosts) >= self.most:
+            if len(self.plan.hosts) >= self.round.most:
                 break
             row = self.groups[group]
             if len(row.hosts) > self.wanted and row.leader:  # it needs no other host
@@ -466,8 +342,8 @@ class _Planner:
             if hosts is None:
                 hosts = self.exchange(group, part, sources, least, targets, ready)
             if hosts:
-                self.move(group, hosts, WHY[part])
-                targets = [h for h in targets if h not in hosts or self.open_to(h)]
+                self.round.move(group, hosts, WHY[part])
+                targets = [h for h in targets if h not in hosts or self.round.open_to(h)]
             elif hosts is not None:
                 refused.add(case)
         return len(faults)
@@ -482,13 +358,13 @@ class _Planner:
         is_safe = is_safe and all(hosts[h].takes_part for h in row.hosts)
         keep = set() if is_safe else {h for h in row.hosts if hosts[h].state is UP} - {*self.stranded(row)}
         is_busy = False
-        for each in self.sets.choices(group, keep, self.fullness):
+        for each in self.sets.choices(group, keep, self.round.fullness):
             if is_busy and self.sets.excess(each) >= 0:
                 break
             new = {*each}.difference(row.hosts)
-            is_near = not self.preferred or not self.preferred.isdisjoint(each)
-            if is_near and new and new <= ready and (found := self.arranged(group, each, least)):
-                if all(map(self.open_to, new)):
+            is_near = not self.round.preferred or not self.round.preferred.isdisjoint(each)
+            if is_near and new and new <= ready and (found := self.round.arranged(group, each, least)):
+                if all(map(self.round.open_to, new)):
                     return found
                 is_busy = bool(is_safe)
         return () if is_busy else None
@@ -562,15 +438,15 @@ class _Planner:
         self, row: GroupView, sources: list[int], targets: list[int]
     ) -> tuple[int, float, int, int] | None:
         """(crowding, fullness, source, target) of the best exchange."""
-        best, emptiest = None, sorted([(self.fullness(target), target) for target in targets])
+        best, emptiest = None, sorted([(self.round.fullness(target), target) for target in targets])
         if row.leaving:  # a replica that is still there costs nothing
             emptiest.sort(key=lambda each: each[1] not in row.leaving)
         for source in sources:
             stay = [h for h in row.hosts if h != source]
             least = crowding(self.hosts, stay)
             candidates = emptiest
-            if self.preferred and self.preferred.isdisjoint(stay):
-                candidates = sorted(emptiest, key=lambda each: each[1] not in self.preferred)
+            if self.round.preferred and self.round.preferred.isdisjoint(stay):
+                candidates = sorted(emptiest, key=lambda each: each[1] not in self.round.preferred)
             for fullness, target in candidates:
                 if target not in row.hosts and (
                     not self.hosts[target].parted or self.can_reach(row, stay, [target])
@@ -584,7 +460,7 @@ class _Planner:
 
     def gather(self) -> None:
         """Small neighbours go to where the first of them is, unless that is a worse place."""
-        for first, *others in (row[:GATHERED_MAX] for row in self.small):
+        for first, *others in (row[:GATHERED_MAX] for row in self.round.small):
             place = self.groups[first]
             if first in self.plan.hosts or not place.settled:
                 continue
@@ -597,26 +473,9 @@ class _Planner:
                     {*row.hosts} != {*place.hosts}
                     and row.settled
                     and group not in self.plan.hosts
-                    and all(map(self.open_to, new))
+                    and all(map(self.round.open_to, new))
                     and self.can_reach(row, [host for host in place.hosts if host not in new], new)
                     and len(place.hosts) == len(row.hosts)
                     and crowding(self.hosts, place.hosts) <= crowding(self.hosts, row.hosts)
                 ):
-                    self.move(group, place.hosts, "colocate ranges for a merge")
-
-    def arranged(self, group: GroupId, copyset: Copyset, crowd: int) -> tuple[int, ...] | None:
-        """The target that brings a group into a copyset. None: it must not go there."""
-        row, hosts = self.groups[group], self.hosts
-        new = [h for h in copyset if h not in row.hosts]
-        if len(copyset) < min(self.wanted, len(row.hosts)):  # too few hosts are up
-            return None
-        if crowding(hosts, copyset) > crowd or any(group in hosts[h].unfit for h in new):
-            return None
-        if any(row.leader in hosts[h].parted for h in new):
-            return None  # another would have to lead, which is not weighed here
-        heirs = (h for h in copyset if self.may_lead(h) and hosts[h].parted.isdisjoint(copyset))
-        if row.leader and row.leader not in copyset and not any(heirs):
-            return None
-        # Where not all replicas vote, the first named get the votes.
-        new.sort(key=lambda h: (not self.may_lead(h), h not in self.preferred, self.by_leaders.share(h)))
-        return *(h for h in row.hosts if h in copyset), *new
+                    self.round.move(group, place.hosts, "colocate ranges for a merge")

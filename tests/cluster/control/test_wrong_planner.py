@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft.cluster.control import overseer
-from multiraft.cluster.planning.planner import Plan
+from multiraft.cluster.planning.rounds import Plan
 from tests.cluster.test_any_key import until
 from tests.cluster.word_fleet import (
     kill,

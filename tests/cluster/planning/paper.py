@@ -9,7 +9,8 @@ from typing import Any
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.layout import GroupView, HostView
-from multiraft.cluster.planning.planner import FOLLOWS, Plan, plan
+from multiraft.cluster.planning.planner import plan
+from multiraft.cluster.planning.rounds import FOLLOWS, Plan
 
 SOON = 200
 """Rounds within which a copy that comes back to a host counts as moved in vain."""

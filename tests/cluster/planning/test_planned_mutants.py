@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 from multiraft.cluster.model import table
-from multiraft.cluster.planning import balance, layout, planner, presence
+from multiraft.cluster.planning import balance, layout, planner, presence, rounds
 from tests.cluster.model import test_table
 from tests.cluster.planning import paper, test_copysets, test_planner, test_presence
 
@@ -18,21 +18,21 @@ Bug = tuple[str, ModuleType, str, str, Callable[[], None]]
 BUGS: list[Bug] = [
     (
         "what is on its way to a host does not count",
-        planner,
+        rounds,
         "(self.arriving if row.leader else self.stuck).update(row.coming)",
         "self.stuck.update(() if row.leader else row.coming)",
         test_planner.test_a_host_gets_no_more_at_a_time_than_the_limit_and_nothing_while_it_is_not_ready,
     ),
     (
         "a host is filled up while it catches up",
-        planner,
+        rounds,
         "return view.ready and ",
         "return ",
         test_planner.test_balance_waits_until_a_host_has_caught_up,
     ),
     (
         "the number of copies follows the hosts that are seen",
-        planner,
+        rounds,
         "self.wanted = settings.copies\n",
         "self.wanted = min(settings.copies, sum(each.state is UP for each in hosts.values()))\n",
         test_planner.test_a_cluster_without_room_keeps_what_it_has,
@@ -46,7 +46,7 @@ BUGS: list[Bug] = [
     ),
     (
         "ranges move between copysets that are equally crowded",
-        planner,
+        rounds,
         "if crowding(hosts, copyset) > crowd or any(",
         "if any(",
         test_copysets.test_crowded_ranges_rest_while_the_only_better_host_has_no_room,
@@ -74,7 +74,7 @@ BUGS: list[Bug] = [
     ),
     (
         "leaders are handed to hosts that are drained",
-        planner,
+        rounds,
         "return view.state is UP and not",
         "return not",
         test_planner.test_every_plan_lowers_the_score,
@@ -143,7 +143,8 @@ def test_it_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, users in (
         ("plan", (paper, test_planner, test_copysets)),
         ("Balance", (planner,)),
-        ("Measure", (planner,)),
+        ("Round", (planner,)),
+        ("Measure", (rounds,)),
         ("Table", (test_table,)),
         ("Presence", (test_presence,)),
     ):

@@ -11,8 +11,9 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.balance import COLLECT
 from multiraft.cluster.planning.layout import GroupView, HostView, by_average, crowding, least_crowding
-from multiraft.cluster.planning.planner import FOLLOWS, LOAD_LEAST, MISSING, WHY, plan
+from multiraft.cluster.planning.planner import plan
 from multiraft.cluster.planning.presence import report_s
+from multiraft.cluster.planning.rounds import FOLLOWS, LOAD_LEAST, MISSING, WHY
 from multiraft.cluster.sizing.loads import SMOOTH
 from multiraft.errors import ConfigError
 from tests.cluster.planning.paper import Paper, machines, settled
