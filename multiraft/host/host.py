@@ -16,6 +16,7 @@ from typing import Final, cast
 import attrs
 import trio
 
+from multiraft.backoff import Backoff
 from multiraft.backup import RECEIPTS_MARK
 from multiraft.config import OWN_LIMITS, HostConfig, dialable
 from multiraft.counts import count
@@ -534,24 +535,23 @@ class Host(RecoveryCalls):
     async def _ask(self, via: str, group_id: GroupId, request: JoinRequest) -> Opening:
         """Ask until there is an answer."""
         joining = self._scheduler.joining
-        patience, asked = ASK_AGAIN_S_MIN, 0
+        backoff = Backoff(ASK_AGAIN_S_MIN, ASK_AGAIN_S_MAX)
         while True:
             self._scheduler.check_call()
             waiter = TaskWaiter()
             number = joining.ask(via, group_id, attrs.evolve(request), waiter)
-            asked += 1
             try:
-                with trio.move_on_after(patience):
+                with trio.move_on_after(backoff.upcoming):
                     return cast("Opening", await waiter.wait())
             except MembershipRejected as error:
-                raise _RefusedAgain(str(error)) if asked > 1 else error from None
+                raise _RefusedAgain(str(error)) if backoff.failures else error from None
             finally:
                 joining.forget(number)
             if refusal := self._transport.refusal(via):
                 raise ClusterMismatch(refusal)
-            if patience < ASK_AGAIN_S_MAX <= 2 * patience:  # once: it may be a slip, and nobody there
+            # Once: it may be a slip, and nobody there.
+            if backoff.failed() < ASK_AGAIN_S_MAX <= backoff.upcoming:
                 log.warning("still waiting to join a group", group=group_id, via=via)
-            patience = min(2 * patience, ASK_AGAIN_S_MAX)
 
     async def remove_group(self, group_id: GroupId) -> None:
         """Stop a group on this host and delete its local data. Its member id can never be used again.

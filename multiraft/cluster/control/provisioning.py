@@ -24,6 +24,7 @@ from typing import Final
 import cbor2
 import trio
 
+from multiraft.backoff import Backoff
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
 from multiraft.cluster.machine.standing import is_settled, key_range, merged_into, present, stamp
@@ -239,12 +240,11 @@ class Provisioning:
             deleting = {**self._deleting, **self._host.keys_being_deleted()}
             group = next((id_ for id_, keys in deleting.items() if keys and keys.start == group), None)
         with trio.move_on_after(self._host.config.leader_wait_s):
-            pause = POLL_S
+            backoff = Backoff(POLL_S, POLL_S_MAX)
             while group in self._host.groups or group in self._deleting or self._host.is_changing(group):
                 if (failure := self._host.deletion_failure(group)) is not None:
                     return failure.encode(errors="replace")
-                await trio.sleep(pause)
-                pause = min(2 * pause, POLL_S_MAX)
+                await trio.sleep(backoff.failed())
         return b""
 
     # --- for the reconciler ---------------------------------------------------------------------------

@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 import trio
 
+from multiraft.backoff import pause_after
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.control.provisioning import propose
 from multiraft.cluster.control.voters import Ask
@@ -126,7 +127,7 @@ class Rebuilding:
                 raise
             reason = str(error)
         times = self._unmade.get(group, (0, 0.0))[0] + 1
-        self._unmade[group] = times, trio.current_time() + min(LOOK_S * 2 ** min(times - 1, 20), MAKE_S_MAX)
+        self._unmade[group] = times, trio.current_time() + pause_after(times, LOOK_S, MAKE_S_MAX)
         self._bulletin.note_unmade(group, reason)
         table = self._router.table
         row, own = table.groups.get(group), table.host(self._host.id)
@@ -155,7 +156,7 @@ class Rebuilding:
         now, known = trio.current_time(), self._failures.get(group.id)
         if known is None or known.member != group.member_id:
             times = 1 if known is None or now > known.next_at + FORGET_S else known.times + 1
-            due = now + min(WAIT_S * 2 ** min(times - 1, 20), WAIT_S_MAX)
+            due = now + pause_after(times, WAIT_S, WAIT_S_MAX)
             if now > self._pruned_at + FORGET_S:
                 kept = (each for each in self._failures.items() if now < each[1].next_at + FORGET_S)
                 self._failures, self._pruned_at = dict(kept), now

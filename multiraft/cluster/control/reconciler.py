@@ -22,6 +22,7 @@ import cbor2
 import trio
 
 from multiraft import cbor
+from multiraft.backoff import pause_after
 from multiraft.cluster.control.addresses import is_unsure, moved, next_address, tell
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.control.checks import Checker
@@ -134,7 +135,7 @@ class Reconciler:
         """Since when new groups have a member here that is still to be made."""
         self._ending: dict[GroupId, tuple[tuple[int, ...], float]] = {}
         """Since when members outside of a target have been given time to end what is under way there."""
-        self._patience_s: dict[GroupId, float] = {}
+        self._too_few_answers: dict[GroupId, int] = {}
         """For the members of groups of which too few answered."""
         self.waits: dict[GroupId, str] = {}
         """What moves wait for, as far as this host has to do with them."""
@@ -346,7 +347,7 @@ class Reconciler:
 
     def _done(self, group_id: GroupId) -> None:
         """Nothing is awaited for the group."""
-        for table in (self.waits, self._waited, self._halves, self._ending, self._patience_s):
+        for table in (self.waits, self._waited, self._halves, self._ending, self._too_few_answers):
             table.pop(group_id, None)
         self.rebuilding.done(group_id)
 
@@ -606,7 +607,8 @@ class Reconciler:
             if row is not None and row[0] == member.id and len(row) > known:
                 answers[member.id] = Stand(*row[1 : 1 + known])
 
-        with trio.move_on_after(self._patience_s.get(group.id, ANSWER_S)):
+        attempt = self._too_few_answers.get(group.id, 0) + 1
+        with trio.move_on_after(pause_after(attempt, ANSWER_S, ANSWER_S_MAX)):
             async with trio.open_nursery() as nursery:
                 for member in members:
                     nursery.start_soon(ask, member)
@@ -614,7 +616,7 @@ class Reconciler:
 
     def _ask_longer(self, group: GroupId) -> None:
         """What the members said was not enough."""
-        self._patience_s[group] = min(2 * self._patience_s.get(group, ANSWER_S), ANSWER_S_MAX)
+        self._too_few_answers[group] = self._too_few_answers.get(group, 0) + 1
 
     def _stands(self, body: bytes) -> Later:
         """How this host's member of a group stands. Nothing, if it isn't here or does not run."""

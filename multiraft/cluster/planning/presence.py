@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import attrs
 
+from multiraft.backoff import pause_after
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState, Table
 from multiraft.cluster.planning.notices import Notice
@@ -329,10 +330,9 @@ class Presence:
     def _back(self, number: int, settings: Settings, now: float) -> None:
         """The host was silent, and is heard again. Each time it has to be heard for twice as long before it
         gets more."""
-        times = min(2 ** min(self._breaks[number], 20), WAIT_TIMES_MAX)
-        wait_s = min(settings.ready_after_s * times, WAIT_S_MAX)
         self._breaks[number] += 1
-        self._steady_at[number] = now + wait_s
+        longest_s = min(settings.ready_after_s * WAIT_TIMES_MAX, WAIT_S_MAX)
+        self._steady_at[number] = now + pause_after(self._breaks[number], settings.ready_after_s, longest_s)
 
     def cut_off(self, table: Table) -> bool:
         """Whether more than a third of the machines are silent. Then it is probably the network."""

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import attrs
 
+from multiraft.backoff import Backoff
 from multiraft.types import GroupId
 
 HOST_RATE_MIN: Final = 100
@@ -55,6 +56,10 @@ def unguided(written: Mapping[GroupId, int], guided: Mapping[GroupId, int]) -> d
     return {g: count for g, count in written.items() if guided.get(g, 0) <= (1 - SHARE_TO_GAIN) * count}
 
 
+def _overload_backoff() -> Backoff:
+    return Backoff(BACKOFF_S, BACKOFF_S_MAX, reset_after=BACKOFF_S_MAX)
+
+
 class SoleHost:
     """Whether a host with a replica of every range keeps its clients, instead of sending them to leaders.
 
@@ -67,19 +72,17 @@ class SoleHost:
         self.keeps_clients = False
         self._since = self._overloaded_since = inf
         self._kept_at = -inf
-        self._backoff_s = self._barred_until = 0.0
+        self._barred = _overload_backoff()
 
     def hear(self, own_rate: float, other_rate: float, cpu: float, now: float) -> None:
         """The calls a second of clients that dialled this host, and of those that were sent here."""
         self._kept_at = now if self.keeps_clients else self._kept_at
         self._overloaded_since = min(self._overloaded_since, now) if cpu > CPU_TO_KEEP else inf
         if self.keeps_clients and now - self._overloaded_since >= OVERLOAD_S:
-            is_soon = now < self._barred_until + BACKOFF_S_MAX
-            self._backoff_s = min(max(BACKOFF_S, 2 * self._backoff_s * is_soon), BACKOFF_S_MAX)
-            self._barred_until = now + self._backoff_s
+            self._barred.failed(now)
         is_shared = own_rate < SHARE_TO_GAIN * (own_rate + other_rate)
         is_unfit = now > self._kept_at + STEADY_S and (own_rate < HOST_RATE_MIN or cpu >= CPU_TO_GAIN)
-        if is_shared or is_unfit or now < self._barred_until or now > self._since + SOLE_S_MAX:
+        if is_shared or is_unfit or now < self._barred.until or now > self._since + SOLE_S_MAX:
             self._since = inf
         else:
             self._since = min(self._since, now)
@@ -92,8 +95,7 @@ class _Host:
     since: dict[GroupId, float] = attrs.Factory(dict)
     """Ranges that it may gain."""
     overloaded_since: float = inf
-    backoff_s: float = 0.0
-    barred_until: float = 0.0
+    barred: Backoff = attrs.Factory(_overload_backoff)
 
 
 class Writers:
@@ -118,7 +120,7 @@ class Writers:
         may_gain = (
             writing.cpu < CPU_TO_GAIN
             and late_ms < LATE_MS_TO_GAIN
-            and now >= host.barred_until
+            and now >= host.barred.until
             and sum(writing.rates.values()) >= HOST_RATE_MIN
         )
         for group, rate in writing.rates.items():
@@ -142,9 +144,8 @@ class Writers:
     def _relieve(self, number: int, now: float) -> None:
         host, kept = self._hosts[number], {g: each for g, each in self._writers.items() if each[0] != number}
         if len(kept) < len(self._writers):
-            is_soon = now < host.barred_until + BACKOFF_S_MAX
-            host.backoff_s = min(max(BACKOFF_S, 2 * host.backoff_s * is_soon), BACKOFF_S_MAX)
-            self._writers, host.barred_until = kept, now + host.backoff_s
+            self._writers = kept
+            host.barred.failed(now)
 
     def by_host(self, reachable: AbstractSet[int], now: float) -> Mapping[int, AbstractSet[GroupId]]:
         """The ranges that each host should lead."""

@@ -117,8 +117,8 @@ BUGS: list[Bug] = [
     (
         "a host that comes and goes is trusted each time alike",
         presence,
-        "2 ** min(self._breaks[number], 20)",
-        "1",
+        "pause_after(self._breaks[number],",
+        "pause_after(1,",
         test_presence.test_a_host_that_comes_and_goes_has_to_stay_longer_each_time_before_it_gets_more,
     ),
     (
