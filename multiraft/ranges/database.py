@@ -438,7 +438,7 @@ class Database:
 
     def peers(self) -> list[str]:
         """The addresses of the other hosts, for `Host.call`."""
-        return self._local.peers.addresses()
+        return self._local.peers.others.addresses()
 
     def now_ms(self) -> int:
         """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""

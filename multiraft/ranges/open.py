@@ -149,8 +149,8 @@ async def running(
     host, router = node.cluster.host, node.cluster.router
     async with trio.open_nursery() as nursery:
         needed = Needed(host.address, machines.functions, prefix, is_new=node.is_new)
-        peers = Peers(router, machines, needed, may_be_older=may_be_older)
-        node.cluster.reconciler.bulletin.watch_functions(needed.missing)
+        peers = Peers(node.cluster.reconciler.others, machines, needed, may_be_older=may_be_older)
+        node.cluster.reconciler.bulletin.watch(missing=needed.missing)
         node.watch_fitness(needed.unfit)
         machines.runner.host = host.address
         tasks, proposer = Tasks(nursery), Proposer(router, peers, large_values=large_values)

@@ -306,9 +306,9 @@ async def test_no_format_is_chosen_before_a_voter_has_said_what_far_hosts_run(fl
     await trio.sleep(5)
     peers = one.server._local.peers
     assert not peers._has_switched()
-    assert not peers.current or other.address in peers._names
+    assert not peers.current or other.address in peers._names.facts
     await until(lambda: peers.current)
-    assert other.address in peers._names
+    assert other.address in peers._names.facts
 
 
 @simulated

@@ -23,10 +23,10 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.control.local_planner import LocalPlanner
+from multiraft.cluster.control.others import far
 from multiraft.cluster.control.reconciler import Reconciler, propose
 from multiraft.cluster.control.voters import lacks_voters
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.reach import far
 from multiraft.cluster.machine.standing import hand_over, leads, placed_by_hand, present, reclaim_leaders
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostState, Table

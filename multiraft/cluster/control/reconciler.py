@@ -26,12 +26,12 @@ from multiraft.backoff import pause_after
 from multiraft.cluster.control.addresses import is_unsure, moved, next_address, tell
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.control.checks import Checker
+from multiraft.cluster.control.others import OtherHosts, far
 from multiraft.cluster.control.provisioning import Provisioning
 from multiraft.cluster.control.provisioning import propose as propose
 from multiraft.cluster.control.rebuilding import Rebuilding
 from multiraft.cluster.control.voters import keep_voters
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.reach import far
 from multiraft.cluster.machine.standing import (
     Stand,
     comes_with,
@@ -125,7 +125,8 @@ class Reconciler:
         self._timetable = Timetable(LOOK_S)
         self._news = News()
         self._places = trio.CapacityLimiter(MOVES_MAX)
-        self.bulletin = Bulletin(router)
+        self.others = OtherHosts(router)
+        self.bulletin = Bulletin(router, self.others)
         self.rebuilding = Rebuilding(router, self._ask, self.bulletin)
         self.provisioning = Provisioning(router, self.bulletin)
         self._provisioning_places = trio.CapacityLimiter(MOVES_MAX)

@@ -17,6 +17,8 @@ REASONS_MAX: Final = 100
 REASON_CHARS: Final = 300
 NAMES_MAX: Final = 16
 """Functions that are named for one host."""
+CONVERTED_FIELDS: Final = 4
+"""The first fields of a `Notice`. Those after them are sent as they are."""
 NOT_SAID: Final = "`multiraft group` on that host says why"
 
 
@@ -30,7 +32,12 @@ class Room(enum.IntEnum):
 
 @attrs.frozen
 class Notice:
-    """The default says that all is well, and is not sent."""
+    """The default says that all is well, and is not sent.
+
+    A new field goes at the end, and `Bulletin.watch` fills it. A number, string or flag needs no code here.
+    Its default stands in for an older host's, and for one that an older leader has relayed. Every change is
+    sent to all hosts, so round a measurement, and give the default while it is normal.
+    """
 
     room: Room = Room.ENOUGH
     stopped: Mapping[GroupId, str] = attrs.field(factory=dict)
@@ -48,15 +55,18 @@ class Notice:
             [each[:REASON_CHARS].encode(errors="replace").decode() for each in reasons],
             sorted(self.unfit)[:GROUPS_MAX],
             {address: names[:NAMES_MAX] for address, names in self.missing.items()},
+            *attrs.astuple(self, recurse=False)[CONVERTED_FIELDS:],
         ]
 
     @classmethod
     def decoded(cls, row: Sequence[Any]) -> Notice:
         """Later versions may add fields at the end. Raises: TypeError, ValueError."""
-        room, groups, reasons, unfit, missing, *_ = row
+        room, groups, reasons, unfit, missing, *plain = row
         stopped = dict.fromkeys(groups, NOT_SAID) | dict(zip(groups, reasons, strict=False))
         names = {address: tuple(each) for address, each in missing.items()}
-        return cls(Room(room), stopped, frozenset(unfit), names)
+        return cls(
+            Room(room), stopped, frozenset(unfit), names, *plain[: len(attrs.fields(cls)) - CONVERTED_FIELDS]
+        )
 
 
 ALL_WELL: Final = Notice()

@@ -7,21 +7,15 @@ host. It cannot know of a host that has been unreachable since it started.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import suppress
-from itertools import islice
-from math import inf
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
 import cbor2
 import trio
 
-from multiraft.cluster.machine.reach import ask_leader, far, has_witness
-from multiraft.cluster.machine.standing import present
-from multiraft.cluster.model.table import HostState
-from multiraft.cluster.routing.router import Router
+from multiraft.cluster.control.others import OtherHosts, Polled, has_witness
 from multiraft.database_errors import UpgradeInProgress
-from multiraft.errors import MultiraftError, NoLeader
+from multiraft.errors import NoLeader
 from multiraft.groups.later import Later
 from multiraft.protocols import DATABASE_PROTOCOL, EFFECTS_PROTOCOL
 from multiraft.ranges.machine.machine import RangeMachines
@@ -36,13 +30,10 @@ from multiraft.ranges.state.rows import FORMAT_EFFECTS, FORMAT_RECEIPTS
 FUNCTIONS: Final = "ranges-functions"
 OUTDATED: Final = "ranges-outdated"
 OF_OTHERS: Final = "ranges-functions-of-others"
-ANSWER_S: Final = 1.0
 REFRESH_S: Final = 1.0
 FAR_S: Final = 3.0
 """Between two questions to the directory group's leader about hosts to which there is no link."""
 RETRY_S: Final = 0.02
-GROUPS_SAMPLED: Final = 16
-"""Without a directory all groups have the same hosts, unless members were changed by hand."""
 
 
 class Peers:
@@ -57,18 +48,15 @@ class Peers:
     """
 
     def __init__(
-        self, router: Router, machines: RangeMachines, needed: Needed, *, may_be_older: bool = False
+        self, others: OtherHosts, machines: RangeMachines, needed: Needed, *, may_be_older: bool = False
     ) -> None:
-        self._router, self._host, self.needed = router, router.host, needed
+        self.others, self._host, self.needed = others, others.host, needed
         self.machines, self.functions = machines, machines.functions
         self.may_be_older, self.upgraded = may_be_older, False
         self.older: str | None = None
         self.current, self.format = False, commands.FORMAT
-        self._names: dict[str, list[str]] = {}
+        self._names = Polled(others, OF_OTHERS, _by_names, _by_host, FAR_S, self._index)
         """For each host that has answered, its functions."""
-        self._hearsay: set[str] = set()
-        """Hosts that are far, or were when their functions were noted. They do not call when they restart."""
-        self._far_at = -inf
         self._lacking: dict[str, str] = {}
         self._reported: set[str] = set()
         """Older hosts that others have met. One may have been down since this host started."""
@@ -76,8 +64,6 @@ class Peers:
         self._refreshing = trio.Lock()
         self._host.answer(FUNCTIONS, self._answer)
         self._host.answer(OUTDATED, lambda _: Later.of(cbor2.dumps(self._outdated_peer())))
-        self._host.answer(OF_OTHERS, lambda _: Later.of(self._of_others()))
-        self._told: bytes | None = None
 
     def make_call(self, invocation: Invocation) -> Call:
         call = make_call(invocation, self.functions, {} if self.current else self._lacking)
@@ -91,17 +77,8 @@ class Peers:
         return not all(self.functions[call[0]].read_only for call in calls)
 
     def _answer(self, body: bytes) -> Later:
-        self._heard(*cbor2.loads(body))
+        self._names.heard(*cbor2.loads(body))
         return Later.of(cbor2.dumps([self._older_peer(), self.upgraded, [*self.functions]]))
-
-    def _of_others(self) -> bytes:
-        """Each list of functions, with the hosts that have it."""
-        if self._told is None:
-            hosts = defaultdict[tuple[str, ...], list[str]](list)
-            for address, names in self._names.items():
-                hosts[tuple(names)].append(address)
-            self._told = cbor2.dumps([*hosts.items()])
-        return self._told
 
     def _older_peer(self) -> str | None:
         groups = self._host.groups.values()
@@ -121,40 +98,20 @@ class Peers:
 
     async def _objects(self, address: str) -> bool:
         """Whether a host is outdated, or knows of one that may have been down since this host started."""
-        if address in self._names:
-            if EFFECT not in self._names[address]:
-                return True
-            if address in self._hearsay:
-                return False
-            with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-                known = cbor2.loads(await self._host.call(address, OUTDATED, b""))
-                return known not in (None, self._host.address)
-        return False
+        if address not in self._names.facts:
+            return False
+        if EFFECT not in self._names.facts[address]:
+            return True
+        answer = None if address in self._names.hearsay else await self.others.ask(address, OUTDATED)
+        return answer is not None and cbor2.loads(answer) not in (None, self._host.address)
 
     def _has_new_format(self) -> bool:
         return self.machines.state.format >= FORMAT_RECEIPTS
 
-    def _heard(self, address: str, names: list[str]) -> None:
-        self._hearsay.discard(address)
-        self._note({address: names})
-
-    def _note(self, names: dict[str, list[str]]) -> None:
-        if any(self._names.get(address) != each for address, each in names.items()):
-            self._names |= names
-            self._index()
-
     def _index(self) -> None:
-        own, self._told = self.functions.keys(), None
-        self._lacking = {name: address for address, names in self._names.items() for name in own - names}
-        self.needed.compare(self._names)
-
-    def addresses(self) -> list[str]:
-        hosts = self._router.table.hosts.values()
-        found = {each.address for each in hosts if each.state is not HostState.GONE}
-        if not found:
-            groups = islice(self._host.groups.values(), GROUPS_SAMPLED)
-            found = {member.address for group in groups for member in present(group)}
-        return sorted(found - {self._host.address})
+        own, theirs = self.functions.keys(), self._names.facts
+        self._lacking = {name: address for address, names in theirs.items() for name in own - names}
+        self.needed.compare(theirs)
 
     async def run(self) -> None:
         while True:
@@ -164,22 +121,14 @@ class Peers:
     async def refresh(self) -> None:
         """Exchange functions with the hosts that have not answered yet. One that restarts calls us."""
         async with self._refreshing:
-            addresses = self.addresses()
-            if self._names.keys() - addresses:
-                self._names = {each: self._names[each] for each in addresses if each in self._names}
-                self._index()
+            addresses = self.others.addresses()
+            self._names.keep_only(addresses)
             # Before the calls: with a leader a majority runs, so they reach whoever knows an older host.
             has_leader = self.upgraded or any(each.leader is not None for each in self._host.groups.values())
             self._reported.clear()
-            distant = far(self._host, addresses)
-            self._hearsay = self._hearsay.intersection(addresses) | distant
-            known = (self._names.keys() - self._hearsay if self.upgraded else set()) | distant
-            if asked := [each for each in addresses if each not in known]:
-                await gather(self._exchange, asked)
-            if distant and trio.current_time() >= self._far_at:
-                await self._ask_about({*addresses})  # a host that is near may count this one as far
+            distant = await self._names.refresh(addresses, self._exchange, again=not self.upgraded)
             # A far host may be older, and nobody here would have heard of it.
-            is_blind = distant and not (self._has_switched() or has_witness(self._host, self._names))
+            is_blind = distant and not (self._has_switched() or has_witness(self._host, self._names.facts))
             self.needed.started(alone=not addresses)
             # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
             objections = not (self.current or self._has_switched()) and any(
@@ -190,7 +139,7 @@ class Peers:
                 is_known = (
                     has_leader
                     or self._peer_upgraded
-                    or (self._names and (not self.may_be_older or self._has_new_format()))
+                    or (self._names.facts and (not self.may_be_older or self._has_new_format()))
                 )
                 self.upgraded = bool(is_known) and not is_blind and self.older is None
             if self.upgraded and not objections and self._outdated_peer() is None:
@@ -198,17 +147,12 @@ class Peers:
 
     async def _exchange(self, address: str) -> None:
         own = cbor2.dumps([self._host.address, [*self.functions]])
-        with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-            older, upgraded, names = cbor2.loads(await self._host.call(address, FUNCTIONS, own))
-            self._heard(address, names)
+        if answer := await self.others.ask(address, FUNCTIONS, own):
+            older, upgraded, names = cbor2.loads(answer)
+            self._names.heard(address, names)
             self._peer_upgraded |= upgraded
             if older is not None:
                 self._reported.add(older)
-
-    async def _ask_about(self, addresses: set[str]) -> None:
-        if (rows := await ask_leader(self._host, OF_OTHERS)) is not None:
-            self._far_at = trio.current_time() + FAR_S
-            self._note({each: names for names, hosts in rows for each in hosts if each in addresses})
 
     async def is_upgraded(self) -> bool:
         """Return `upgraded`, once the other hosts' versions are known. Raises: NoLeader."""
@@ -252,3 +196,15 @@ class Peers:
         older = self.older or self._outdated_peer()
         who = "every host" if older is None else f"the host at {older}"
         return UpgradeInProgress(f"{what} is not possible until {who} is upgraded")
+
+
+def _by_names(functions: Mapping[str, list[str]]) -> object:
+    """Each list of functions, with the hosts that have it."""
+    hosts = defaultdict[tuple[str, ...], list[str]](list)
+    for address, names in functions.items():
+        hosts[tuple(names)].append(address)
+    return [*hosts.items()]
+
+
+def _by_host(rows: Any) -> dict[str, list[str]]:
+    return {address: names for names, hosts in rows for address in hosts}

@@ -49,7 +49,7 @@ class HotKeys:
         return None
 
     async def _all(self, _: bytes) -> bytes:
-        addresses = [self._host.address, *self._peers.addresses()]
+        addresses = [self._host.address, *self._peers.others.addresses()]
         answers = await gather(self._ask, addresses)
         rates, functions = defaultdict[str, Counter[bytes]](Counter), defaultdict[str, Counter[str]](Counter)
         for samples, usage in filter(None, answers):

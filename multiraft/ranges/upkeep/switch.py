@@ -8,17 +8,16 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-import cbor2
 import trio
 
-from multiraft.cluster.machine.reach import ask_leader, far
+from multiraft.cluster.control.others import Polled
 from multiraft.cluster.machine.standing import leads
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.commands import FORMAT_EFFECTS, Expire, encode
-from multiraft.ranges.requests.peers import ANSWER_S, Peers
+from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.replica import Replicas, machine_of
 from multiraft.ranges.requests.tasks import gather
 
@@ -30,16 +29,15 @@ INTERVAL_S: Final = 1.0
 class Switch:
     def __init__(self, replicas: Replicas, peers: Peers, machines: RangeMachines) -> None:
         self._replicas, self._host, self._peers, self._machines = replicas, replicas.host, peers, machines
-        self._finished: set[str] = set()
+        self._finished = Polled[None](peers.others, OTHERS_SWITCHED, sorted, dict.fromkeys)
         self._host.answer(SWITCHED, lambda _: Later.of(b"1" * self._is_finished()))
-        self._host.answer(OTHERS_SWITCHED, lambda _: Later.of(cbor2.dumps(sorted(self._finished))))
 
     def _is_finished(self) -> bool:
         return self._peers.current and not self._machines.unswitched
 
     def waiting_for(self) -> list[str]:
         """The hosts that are not known to have finished."""
-        others = [each for each in self._peers.addresses() if each not in self._finished]
+        others = [each for each in self._peers.others.addresses() if each not in self._finished.facts]
         return others if self._is_finished() else sorted([self._host.address, *others])
 
     async def run(self) -> None:
@@ -49,9 +47,7 @@ class Switch:
                 if self._machines.unswitched:
                     await self._switch_replicas()
                 if others := [each for each in self.waiting_for() if each != self._host.address]:
-                    if distant := far(self._host, others):
-                        self._finished.update(await ask_leader(self._host, OTHERS_SWITCHED) or ())
-                    await gather(self._ask, [each for each in others if each not in distant])
+                    await self._finished.refresh(others, self._ask)
 
     async def _switch_replicas(self) -> None:
         unswitched, groups, state = self._machines.unswitched, self._host.groups, self._machines.state
@@ -71,6 +67,5 @@ class Switch:
             await group.propose(encode(Expire(machine_of(group).span.start), FORMAT_EFFECTS))
 
     async def _ask(self, address: str) -> None:
-        with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-            if await self._host.call(address, SWITCHED, b""):
-                self._finished.add(address)
+        if await self._peers.others.ask(address, SWITCHED):
+            self._finished.heard(address, None)
