@@ -1,20 +1,28 @@
 """The directory of a backup: a file for each group, named by its id, and a list of them.
 
 A consistent backup of a database has a manifest. Snapshots that were copied group by group have an index.
+
+`BackupWriter` has three sources: `ranges/backup/copy.py` (a database), `cli/range_backup.py` (ranges) and
+`cli/backup.py` (one host's groups). Verifying needs the snapshot format, and is in `host/saved.py`.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
+from io import BytesIO
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import attrs
 
 from multiraft.errors import ConfigError
+from multiraft.label import FILE, MACHINES, Label, read_label, write_label
 from multiraft.runtime import system
 from multiraft.runtime.text_files import read_text
 from multiraft.types import KeyRange
@@ -25,12 +33,15 @@ INDEX_FORMAT: Final = 1
 INCREMENT_SUFFIX: Final = ".delta"
 MANIFEST: Final = "manifest.json"
 MANIFEST_FORMAT: Final = 1
+UNFINISHED: Final = "unfinished"
+"""Names the cluster that an incomplete backup of ranges is of."""
 STAGING: Final = "restoring"
 """In a data directory, until a restore has finished. An increment is merged with its bases there."""
 RECEIPTS_MARK: Final = b"\x00multiraft receipts\x00\x9d\x41\xe7\x01"
 """Begins each snapshot chunk with receipts. These come before the machine's own chunks."""
 CLIENT_CALL: Final = "backup-client"
 """The call by which the admin API hands a backup's requests to the database on its host."""
+_RANGE_FILE: Final = re.compile(rf"[0-9]+(\{SUFFIX}|\{INCREMENT_SUFFIX})(\.part)?")
 
 
 @attrs.frozen
@@ -73,14 +84,9 @@ def _encode(fields: dict[str, object]) -> bytes:
 
 def write_manifest(folder: Path, manifest: Manifest) -> None:
     """Complete a backup whose files are synced."""
-    part = folder / f"{MANIFEST}.part"
-    with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
-        file.write(_encode({"format": MANIFEST_FORMAT, **attrs.asdict(manifest)}))
-        file.flush()
-        system.sync_all(file.fileno())
     system.sync_directory(folder)  # the names of the files must be durable before the manifest's
-    part.rename(folder / MANIFEST)
-    system.sync_directory(folder)
+    data = _encode({"format": MANIFEST_FORMAT, **attrs.asdict(manifest)})
+    system.write_file(folder / MANIFEST, BytesIO(data), folder / f"{MANIFEST}.part")
     system.sync_name(folder)
 
 
@@ -160,6 +166,11 @@ def file_of(folder: Path, group_id: int) -> Path:
     return folder / f"{group_id}{SUFFIX}"
 
 
+def range_files(folder: Path) -> list[Path]:
+    """The files that a backup may have written, finished or not."""
+    return [file for file in folder.glob("*") if _RANGE_FILE.fullmatch(file.name)]
+
+
 def groups_in(folder: str | os.PathLike[str]) -> dict[int, Path]:
     """The files, by group. Blocks on the disk.
 
@@ -181,3 +192,79 @@ def groups_in(folder: str | os.PathLike[str]) -> dict[int, Path]:
     if not found:
         raise ConfigError("restore", f"{os.fspath(folder)} has no backup in it")
     return dict(sorted(found.items()))
+
+
+def extend_index(folder: Path, ids: Iterable[int], *, all_keys: bool = False) -> None:
+    old = read_index(folder) or BackupIndex()
+    # The backups of several hosts may run at once. Each lists at least its own groups.
+    new = BackupIndex(old.groups.union(ids), old.all_keys or all_keys)
+    if new != old:
+        system.write_file(folder / INDEX, BytesIO(new.encode()))
+
+
+class BackupWriter:
+    """Changes the directory of a backup. Its methods block, and raise OSError.
+
+    It holds a lock until `close`: the files of a running backup must not be taken for an interrupted one's.
+
+    Raises:
+        BlockingIOError: Without `wait`, if another backup is running.
+    """
+
+    def __init__(self, folder: Path, *, shared: bool = False, wait: bool = True) -> None:
+        self.folder, self._lock = folder, os.open(folder, os.O_RDONLY)
+        mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+        try:
+            fcntl.flock(self._lock, mode if wait else mode | fcntl.LOCK_NB)
+        except BlockingIOError:
+            self.close()
+            raise
+        except OSError:
+            pass  # network file systems may not lock directories; a manifest's digests reveal a collision
+
+    def close(self) -> None:
+        os.close(self._lock)
+
+    def discard(self, files: Iterable[Path]) -> None:
+        """Remove the files and the label that an interrupted consistent backup has left."""
+        for file in (*files, self.folder / FILE):
+            file.unlink(missing_ok=True)
+
+    def staging(self) -> TemporaryDirectory[str]:
+        """For files that are not yet known to fit the backup."""
+        return TemporaryDirectory(prefix="adding-", dir=self.folder)
+
+    def save_label(self, label: Label | None) -> None:
+        """Before the snapshots, or they could be restored without it. An unnamed database needs none."""
+        if not range_files(self.folder):
+            (self.folder / FILE).unlink(missing_ok=True)
+        if label is not None and (label.layer == MACHINES or label.application):
+            write_label(self.folder, label.extended(read_label(self.folder) or label))
+
+    def add_groups(self, staged: Mapping[int, Path], label: Label | None) -> None:
+        """Move snapshots into a complete backup, which is restorable after each step."""
+        self.save_label(label)
+        self._move_in(staged)  # the files must be durable before the index demands them
+        extend_index(self.folder, groups_in(self.folder))
+
+    def is_of_another(self, cluster: bytes) -> bool:
+        source = self.folder / UNFINISHED
+        return source.exists() and source.read_bytes() != cluster
+
+    def add_ranges(
+        self, staged: Mapping[int, Path], label: Label | None, index: BackupIndex, cluster: bytes
+    ) -> None:
+        """Move snapshots into an incomplete backup of `cluster`. `index` also lists failed ranges."""
+        if staged:  # the index first, so that a backup that lacks a file is recognised as incomplete
+            system.write_file(self.folder / UNFINISHED, BytesIO(cluster))
+            self.save_label(label)
+            system.write_file(self.folder / INDEX, BytesIO(index.encode()))
+        self._move_in(staged)
+
+    def finish_ranges(self) -> None:
+        (self.folder / UNFINISHED).unlink(missing_ok=True)
+
+    def _move_in(self, staged: Mapping[int, Path]) -> None:
+        for group, file in staged.items():
+            file.rename(file_of(self.folder, group))
+        system.sync_directory(self.folder)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Sequence
-from contextlib import suppress
+from io import BytesIO
 from pathlib import Path
 from typing import Any, Final
 
@@ -75,6 +75,11 @@ class Label:
         both = Label(application=tuple(dict.fromkeys((*self.application, *found.application))))
         return attrs.evolve(self, application=(*both.chosen[:NAMES_MAX], *both.factories[:NAMES_MAX]))
 
+    def extended(self, earlier: Label) -> Label:
+        """For a backup. A range that was saved earlier may have been dropped since."""
+        created = tuple(sorted({*(self.created or ()), *(earlier.created or ())}))
+        return attrs.evolve(self.with_names_of(earlier), created=created)
+
     def encode(self) -> str:
         return json.dumps({"format": FORMAT, **attrs.asdict(self)})
 
@@ -109,14 +114,4 @@ def read_label(folder: str | Path) -> Label | None:
 
 def write_label(folder: str | Path, label: Label) -> None:
     """Atomic and durable. Blocks. Raises: OSError."""
-    part = Path(folder, f"{FILE}.{os.urandom(4).hex()}.part")  # several hosts may be backed up at once
-    try:
-        with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
-            file.write(label.encode().encode())
-            file.flush()
-            system.sync_all(file.fileno())
-        part.replace(Path(folder, FILE))
-    finally:
-        with suppress(OSError):
-            part.unlink()
-    system.sync_directory(folder)
+    system.write_file(Path(folder, FILE), BytesIO(label.encode().encode()))

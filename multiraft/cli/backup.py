@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import fcntl
-import io
 import os
-import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, BinaryIO
+from typing import Any
 from urllib.parse import unquote_to_bytes
 
 import cbor2
@@ -20,11 +17,13 @@ import click
 
 from multiraft.backup import (
     INCREMENT_SUFFIX,
-    INDEX,
     SUFFIX,
     BackupIndex,
+    BackupWriter,
+    extend_index,
     file_of,
     groups_in,
+    range_files,
     read_chain,
     read_index,
     read_manifest,
@@ -33,7 +32,7 @@ from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host,
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
 from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json, progress
-from multiraft.cli.range_backup import Cover, Piece, RangeBackup, extended, label_in
+from multiraft.cli.range_backup import Cover, Piece, RangeBackup, label_in
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
 from multiraft.host.saved import (
@@ -42,16 +41,13 @@ from multiraft.host.saved import (
     has_group_snapshots,
     has_members,
     overlapping,
-    range_files,
     saved_heads,
     why_incomplete,
 )
-from multiraft.label import FILE, MACHINES, Label, read_label, write_label
+from multiraft.label import Label, read_label
 from multiraft.runtime import system
 from multiraft.types import DIRECTORY, KeyRange
 
-UNFINISHED = "unfinished"
-"""Names the cluster that an incomplete backup of ranges is of."""
 MADE_FIRST_INDEX = 2
 """The first index of a group that was made. A group that was split off another begins at a higher one."""
 
@@ -197,20 +193,20 @@ def verify(folder: Path, as_json: bool) -> int:
     return DONE
 
 
-@contextmanager
-def _locked(folder: Path, mode: int) -> Iterator[None]:
-    """Wait for a backup that is running: its files must not be taken for an interrupted one's."""
+def _writer(folder: Path, *, shared: bool = False) -> closing[BackupWriter]:
     try:
         system.make_directories(folder)
-        descriptor = os.open(folder, os.O_RDONLY)
+        return closing(BackupWriter(folder, shared=shared))
     except OSError as error:
         raise ConfigError("FOLDER", f"{folder}: {error.strerror}") from None
+
+
+@contextmanager
+def _failing_as(failure: str) -> Iterator[None]:
     try:
-        with suppress(OSError):  # network file systems may not lock directories
-            fcntl.flock(descriptor, mode)
         yield
-    finally:
-        os.close(descriptor)
+    except OSError as error:
+        raise HostRefused(f"{failure}: {error}") from None
 
 
 def _check_label(folder: Path, label: Label | None) -> None:
@@ -219,20 +215,9 @@ def _check_label(folder: Path, label: Label | None) -> None:
         raise HostRefused(f"{folder} already has a backup of another application. Use another directory")
 
 
-def _save_label(folder: Path, label: Label | None) -> None:
-    """Before the snapshots, or they could be restored without it. An unnamed database's files say enough."""
-    try:
-        if not range_files(folder):
-            (folder / FILE).unlink(missing_ok=True)
-        if label is not None and (label.layer == MACHINES or label.application):
-            write_label(folder, extended(label, read_label(folder) or label))
-    except OSError as error:
-        raise HostRefused(f"cannot write the backup to {folder}: {error}") from None
-
-
 def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None:
     """Returns None for a directory with files that no index lists, which `_save_groups` knows."""
-    with _locked(folder, fcntl.LOCK_EX):
+    with _writer(folder) as writer:
         if range_files(folder) and read_index(folder) is None:
             return None
         _check_label(folder, ranges.label)
@@ -241,26 +226,17 @@ def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None
                 raise HostRefused(f"{folder} already has a backup of other groups. Use another directory")
             return for_each([*saved], lambda _: None, as_json, nothing=_saved_before(folder))
         ranges.keep(kept := groups_in(folder) if any(folder.glob(f"*{SUFFIX}")) else {})
-        try:
-            source = folder / UNFINISHED
-            if kept and source.exists() and source.read_bytes() != ranges.cluster:
+        with _failing_as(f"cannot write the backup to {folder}"):
+            if kept and writer.is_of_another(ranges.cluster):
                 raise HostRefused(f"{folder} has a part of another cluster's backup. Use another directory")
-            with TemporaryDirectory(prefix="adding-", dir=folder) as staging, progress(not as_json) as shown:
+            with writer.staging() as staging, progress(not as_json) as shown:
                 ranges.fetch_all(Path(staging), shown.say)
                 files = {each.group: each.file for each in ranges.cover.pieces if each.file is not None}
                 failed = {ranges.starts.get(key, 0): reason for key, reason in ranges.failed.items()}
-                if files:  # the index first, so that a backup that lacks a file is recognised as incomplete
-                    _write(io.BytesIO(ranges.cluster), source)
-                    _save_label(folder, ranges.label)
-                    index = BackupIndex(frozenset([*files, *failed]), len(files) == len(ranges.cover.pieces))
-                    _write(io.BytesIO(index.encode()), folder / INDEX)
-                for group, file in files.items():
-                    file.rename(file_of(folder, group))
-            system.sync_directory(folder)
+                index = BackupIndex(frozenset([*files, *failed]), len(files) == len(ranges.cover.pieces))
+                writer.add_ranges(files, ranges.label, index, ranges.cluster)
             if not failed:
-                source.unlink(missing_ok=True)
-        except OSError as error:
-            raise HostRefused(f"cannot write the backup to {folder}: {error}") from None
+                writer.finish_ranges()
     if files and not failed and (reason := why_incomplete(folder)) is not None:
         raise HostRefused(f"the backup is damaged: {reason}")
 
@@ -274,17 +250,16 @@ def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None
 
 
 def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
-    with _locked(folder, fcntl.LOCK_SH):
+    with _writer(folder, shared=True) as writer:
         if read_manifest(folder) is not None:
             return _keep(folder, as_json)
-        left = range_files(folder)
-        for file in () if has_group_snapshots(folder) else left:
-            file.unlink(missing_ok=True)
+        if (left := range_files(folder)) and not has_group_snapshots(folder):
+            writer.discard(left)
         answer = {}
         with suppress(HostRefused, ConfigError):  # the host is in no cluster, or of an earlier release
             answer = cbor2.loads(api.post_for_cbor("cluster/export", {"label": True}, timeout_s))
         _check_label(folder, label := label_in(answer))
-        status = _save_missing_groups(folder, label, timeout_s, api, as_json)
+        status = _save_missing_groups(writer, label, timeout_s, api, as_json)
         if reason := answer.get("unconfirmed"):
             click.echo(f"warning: {reason}", err=True)
         if status == DONE and answer and first_lacking(saved := complete_groups(folder)) is not None:
@@ -295,7 +270,9 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
         return status
 
 
-def _save_missing_groups(folder: Path, label: Label | None, timeout_s: float, api: Api, as_json: bool) -> int:
+def _save_missing_groups(
+    writer: BackupWriter, label: Label | None, timeout_s: float, api: Api, as_json: bool
+) -> int:
     def save(target: Path, group_id: int) -> str | None:
         if file_of(folder, group_id).exists():
             return None
@@ -311,6 +288,7 @@ def _save_missing_groups(folder: Path, label: Label | None, timeout_s: float, ap
             )
         return status
 
+    folder = writer.folder
     # The directory describes the old cluster alone.
     rows = {row["id"]: row for row in api.groups() if row["id"] != DIRECTORY}
     ids, ranges = [*rows], _ranges(api)
@@ -319,19 +297,24 @@ def _save_missing_groups(folder: Path, label: Label | None, timeout_s: float, ap
     if not complete:
         # Before the snapshots, so that an interrupted backup is recognised as incomplete.
         if ids:
-            _extend_index(folder, ids, all_keys=all_keys)
-            _save_label(folder, label)
+            extend_index(folder, ids, all_keys=all_keys)
+            with _failing_as(f"cannot write the backup to {folder}"):
+                writer.save_label(label)
         status = save_all(folder)
     elif rows.keys() <= complete.keys():
         status = save_all(folder)
     else:
         # The groups of another host may belong here, but nothing changes until they are known to fit.
-        try:
-            with TemporaryDirectory(prefix="adding-", dir=folder) as staging:
-                status = save_all(Path(staging))
-                _add_groups(folder, Path(staging), rows, api, label)
-        except OSError as error:
-            raise HostRefused(f"cannot add groups to {folder}: {error}") from None
+        with _failing_as(f"cannot add groups to {folder}"), writer.staging() as name:
+            status = save_all(staging := Path(name))
+            if added := {group: file for group in rows if (file := file_of(staging, group)).exists()}:
+                extend_index(staging, added)
+                if reason := why_incomplete(staging) or _why_unfit(groups_in(folder), added, rows, api):
+                    raise HostRefused(
+                        f"{folder} already has a backup, and nothing was added to it: {reason}. Start again "
+                        "with another directory"
+                    )
+                writer.add_groups(added, label)
     if ids and status == DONE:
         _check_keys(folder, "start again with another directory")
     missing = sum(not file_of(folder, group_id).exists() for group_id in ranges)
@@ -361,25 +344,6 @@ def _first_unsaved(files: dict[int, Path], ranges: dict[int, tuple[str, str | No
     for start, end in ranges.values():
         owned.add(Piece(KeyRange(unquote_to_bytes(start), None if end is None else unquote_to_bytes(end))))
     return next(filter(owned.has, saved.missing([each.keys.start for each in owned.pieces])), None)
-
-
-def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api, label: Label | None) -> None:
-    """Move snapshots into a complete backup, which is restorable after each step. Raises: HostRefused."""
-    added = {group: file for group in rows if (file := file_of(staging, group)).exists()}
-    if not added:
-        return
-    _extend_index(staging, [*added], all_keys=False)
-    saved = groups_in(folder)
-    if (reason := why_incomplete(staging) or _why_unfit(saved, added, rows, api)) is not None:
-        raise HostRefused(
-            f"{folder} already has a backup, and nothing was added to it: {reason}. Start again with another "
-            "directory"
-        )
-    _save_label(folder, label)
-    for group, file in added.items():
-        file.rename(file_of(folder, group))
-    system.sync_directory(folder)  # the files must be durable before the index demands them
-    _extend_index(folder, [*saved, *added], all_keys=False)
 
 
 def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, Any], api: Api) -> str | None:
@@ -460,14 +424,12 @@ def restore(
     if (reason := why_incomplete(folder)) is not None:
         raise HostRefused(f"the backup is incomplete, and nothing was restored: {reason}")
     beside = folder.resolve().parent  # the host can read there, which may not hold for /tmp
-    try:
-        with TemporaryDirectory(
-            prefix="restoring-", dir=beside if os.access(beside, os.W_OK) else None
-        ) as full:
-            Chain(folder).write_full(Path(full))
-            return _restore_groups(Path(full), partial, timeout_s, api, as_json)
-    except OSError as error:
-        raise HostRefused(f"cannot merge {folder} with its bases: {error}") from None
+    with (
+        _failing_as(f"cannot merge {folder} with its bases"),
+        TemporaryDirectory(prefix="restoring-", dir=beside if os.access(beside, os.W_OK) else None) as full,
+    ):
+        Chain(folder).write_full(Path(full))
+        return _restore_groups(Path(full), partial, timeout_s, api, as_json)
 
 
 def _restore_groups(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bool) -> int:
@@ -537,30 +499,11 @@ def _divided(ids: list[int], api: Api) -> bool:
     return split or not rows.keys() >= {*ids}
 
 
-def _extend_index(folder: Path, ids: list[int], *, all_keys: bool) -> None:
-    index = read_index(folder) or BackupIndex()
-    # The backups of several hosts may run at once. Each lists at least its own groups.
-    extended = BackupIndex(index.groups.union(ids), index.all_keys or all_keys)
-    if extended != index:
-        _write(io.BytesIO(extended.encode()), folder / INDEX, f".{os.urandom(4).hex()}.part")
-
-
-def _write(source: BinaryIO, file: Path, suffix: str = ".part") -> None:
-    """Write a private file, which is on disk before it has its name."""
-    part = file.with_suffix(suffix)
-    with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
-        shutil.copyfileobj(source, writing)
-        writing.flush()
-        system.sync_all(writing.fileno())
-    part.rename(file)
-    system.sync_directory(file.parent)
-
-
 def _copy(source: Path, file: Path, place: str) -> None:
     """Raises: HostRefused."""
     try:
         with source.open("rb") as reading:
-            _write(reading, file)
+            system.write_file(file, reading, file.with_suffix(".part"))
     except OSError as error:
         reason = f"cannot copy {source} to {file}: {error.strerror}"
         raise HostRefused(f"{reason}; run this on the machine of {place}, as its user") from None

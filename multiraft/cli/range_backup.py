@@ -70,12 +70,6 @@ def label_in(answer: Mapping[str, Any]) -> Label | None:
     return Label.decode(answer["label"], "the host's label") if "label" in answer else None
 
 
-def extended(label: Label, earlier: Label) -> Label:
-    """A range that was saved earlier may have been dropped since."""
-    created = tuple(sorted({*(label.created or ()), *(earlier.created or ())}))
-    return attrs.evolve(label.with_names_of(earlier), created=created)
-
-
 class RangeBackup:
     """Raises: NoCluster if the host cannot export ranges.
 
@@ -140,7 +134,7 @@ class RangeBackup:
         if (label := self.label) is not None:
             groups = [each.group for each in self.cover.pieces if each.file is not None]
             if label.ranges == "auto" and {*groups} - {*self.starts.values()}:  # perhaps created meanwhile
-                label = extended(label_in(self._ask()) or label, label)
+                label = (label_in(self._ask()) or label).extended(label)
             self.label = attrs.evolve(label, sparse=len(groups) < len(self.cover.pieces))
 
     def _fetch(self, key: bytes, staging: Path) -> Piece:

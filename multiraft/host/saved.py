@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from itertools import pairwise
@@ -13,7 +12,6 @@ from typing import Final
 import attrs
 
 from multiraft.backup import (
-    INCREMENT_SUFFIX,
     INDEX,
     MANIFEST,
     SUFFIX,
@@ -21,6 +19,7 @@ from multiraft.backup import (
     SavedRange,
     file_of,
     groups_in,
+    range_files,
     read_chain,
     read_index,
 )
@@ -39,7 +38,6 @@ PROBLEMS_NAMED: Final = 100
 ROWS_MAGIC: Final = b"multiraft kv "
 """Begins the state of a store or database, in every release."""
 RANDOM_ID_MIN: Final = 1 << 32
-_RANGE_FILE: Final = re.compile(rf"[0-9]+(\{SUFFIX}|\{INCREMENT_SUFFIX})(\.part)?")
 
 
 class _ReadOnly(OsFiles):
@@ -80,11 +78,6 @@ def saved_chunks(path: Path, saved: SavedRange) -> Iterator[tuple[int, bytes]]:
         ) from None
     except (ValueError, OSError) as error:
         raise ConfigError("backup", f"{path} is damaged: {error}") from None
-
-
-def range_files(folder: Path) -> list[Path]:
-    """The files that a backup may have written, finished or not."""
-    return [file for file in folder.glob("*") if _RANGE_FILE.fullmatch(file.name)]
 
 
 def has_group_snapshots(folder: Path) -> bool:

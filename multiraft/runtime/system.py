@@ -9,12 +9,13 @@ import os
 import resource
 import select
 import selectors
+import shutil
 import socket
 import sys
 import weakref
 from contextlib import suppress
 from pathlib import Path, PurePath
-from typing import Final
+from typing import BinaryIO, Final
 
 LINUX: Final = sys.platform == "linux"
 
@@ -132,6 +133,25 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
         sync_all(descriptor)
     finally:
         os.close(descriptor)
+
+
+def write_file(path: Path, source: BinaryIO, part: Path | None = None) -> None:
+    """Write a private file, which is on disk before it has its name.
+
+    `part` is its temporary name. The default is a random one, so that several processes may write at once.
+    """
+    part = part or Path(f"{path}.{os.urandom(4).hex()}.part")
+    try:
+        with open(part, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            shutil.copyfileobj(source, file)
+            file.flush()
+            sync_all(file.fileno())
+        part.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            part.unlink()
+        raise
+    sync_directory(path.parent)
 
 
 def make_directories(path: Path) -> None:

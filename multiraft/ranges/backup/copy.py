@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,11 +15,11 @@ import attrs
 import cbor2
 import trio
 
-from multiraft.backup import MANIFEST, Manifest, SavedRange, write_manifest
+from multiraft.backup import MANIFEST, BackupWriter, Manifest, SavedRange, range_files, write_manifest
 from multiraft.database_errors import BackupFailed
 from multiraft.errors import ConfigError, HostUnreachable, OutcomeUnknown
-from multiraft.host.saved import has_group_snapshots, range_files
-from multiraft.label import FILE, Label, write_label
+from multiraft.host.saved import has_group_snapshots
+from multiraft.label import Label, write_label
 from multiraft.ranges.backup.chain import Chain, RangeWriter
 from multiraft.ranges.backup.pages import Segment
 from multiraft.ranges.backup.protocol import CUT, LABEL, LEASE_S, READ, RELEASE, RENEW, check_pause, decode
@@ -73,20 +72,13 @@ def _claim(folder: Path, lock: ExitStack) -> bool:
         folder.mkdir(0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError("folder", f"{folder}: {error.strerror}") from None
-    descriptor = os.open(folder, os.O_RDONLY)
-    lock.callback(os.close, descriptor)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        writer = lock.enter_context(closing(BackupWriter(folder, wait=False)))
     except BlockingIOError:
-        lock.close()
         return False
-    except OSError:
-        pass  # network file systems may not lock directories; the manifest's digests reveal a collision
     if (folder / MANIFEST).exists() or has_group_snapshots(folder):
         raise BackupExists("folder", f"{folder} already has a backup; each one needs a new directory")
-    for file in range_files(folder):
-        file.unlink()
-    (folder / FILE).unlink(missing_ok=True)
+    writer.discard(range_files(folder))
     return True
 
 
