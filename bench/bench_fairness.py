@@ -25,8 +25,9 @@ from time import perf_counter
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.hosts import Hosts, hosts
+from bench.hosts import hosts, wait_all_led
 from bench.measure import Bench, Figures, RunFailed, arguments, percentile
+from multiraft.cli.lab.hosts import Hosts
 from multiraft.errors import MultiraftError
 
 PATIENCE_S = 120.0
@@ -36,10 +37,10 @@ SETTLE_S = 1.0
 
 async def window(cluster: Hosts, seconds: float) -> tuple[list[int], int, float]:
     """Latencies of the quiet groups, the busy one's writes, and how long the window was."""
-    await cluster.ask({"do": "begin"})
+    await cluster.ask("begin")
     started = perf_counter()
     await trio.sleep(seconds)
-    answers = await cluster.ask({"do": "end"})
+    answers = await cluster.ask("end")
     hot = sum(answer["hot"] for answer in answers)
     return [each for answer in answers for each in answer["quiet_us"]], hot, perf_counter() - started
 
@@ -47,7 +48,7 @@ async def window(cluster: Hosts, seconds: float) -> tuple[list[int], int, float]
 async def settled(cluster: Hosts) -> None:
     """Return when every group has a leader and has applied what it has, on every host."""
     while True:
-        answers = await cluster.ask({"do": "settled"})
+        answers = await cluster.ask("settled")
         if not any(answer["waiting"] for answer in answers):
             return
         await trio.sleep(SETTLE_S)
@@ -58,22 +59,21 @@ async def once(groups: int, pause_s: float, outstanding: int, seconds: float, wi
     beside: list[int] = []
     hot, spent = 0, 0.0
     async with hosts("bench.fairness_host") as cluster:
-        await cluster.start()
-        await cluster.create(groups)
-        await cluster.wait_all_led(groups)
-        await cluster.balance()
+        await cluster.ask("create", first=1, last=groups, members=cluster.addresses)
+        await wait_all_led(cluster, groups)
+        await cluster.spread_leaders(rounds=10)
         await settled(cluster)
-        await cluster.ask({"do": "quiet", "pause_s": pause_s})
+        await cluster.ask("quiet", pause_s=pause_s)
         await trio.sleep(pause_s)
         for _ in range(windows):
             await trio.sleep(SETTLE_S)
             alone += (await window(cluster, seconds))[0]
-            await cluster.ask({"do": "hot", "outstanding": outstanding})
+            await cluster.ask("hot", outstanding=outstanding)
             await trio.sleep(SETTLE_S)
             latencies_us, writes, took = await window(cluster, seconds)
             beside += latencies_us
             hot, spent = hot + writes, spent + took
-            await cluster.ask({"do": "cool"})
+            await cluster.ask("cool")
     alone.sort()
     beside.sort()
     return {

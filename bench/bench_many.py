@@ -27,8 +27,9 @@ from pathlib import Path
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.hosts import MEMBERS, Hosts, hosts
+from bench.hosts import MEMBERS, hosts, wait_all_led
 from bench.measure import Bench, Figures, RunFailed, arguments
+from multiraft.cli.lab.hosts import Hosts
 from multiraft.errors import MultiraftError
 
 AT_A_TIME = 1000
@@ -40,7 +41,7 @@ SETTLING_S = 10.0
 
 
 async def used(cluster: Hosts, figure: str) -> list[float]:
-    return [answer[figure] for answer in await cluster.ask({"do": "used"})]
+    return [answer[figure] for answer in await cluster.ask("used")]
 
 
 async def idle_cpu_percent(cluster: Hosts, seconds: float) -> float:
@@ -54,30 +55,27 @@ async def idle_cpu_percent(cluster: Hosts, seconds: float) -> float:
 
 async def kill_leader_of_most(cluster: Hosts, groups: int) -> float:
     """Kill that host; the seconds until all groups are led again."""
-    led = [answer["leading"] for answer in await cluster.ask({"do": "leading"})]
-    cluster.children.insert(0, cluster.children.pop(led.index(max(led))))
+    led = [answer["leading"] for answer in await cluster.ask("leading")]
     started = time.perf_counter()
-    await cluster.kill(1)
-    await cluster.wait_all_led(groups)
+    await cluster.children[led.index(max(led))].kill()
+    await wait_all_led(cluster, groups)
     return time.perf_counter() - started
 
 
 async def once(groups: int, outstanding: int, seconds: float, kill: bool) -> Figures:
     figures: dict[str, float] = {}
     async with hosts("bench.many_host") as cluster:
-        await cluster.start()
         empty = max(await used(cluster, "rss_bytes"))
         started = time.perf_counter()
         for first in range(1, groups + 1, AT_A_TIME):
             last = min(first + AT_A_TIME - 1, groups)
-            order = {"do": "create", "first": first, "last": last, "members": cluster.addresses}
-            await cluster.ask(order)
-        await cluster.wait_all_led(groups)
+            await cluster.ask("create", first=first, last=last, members=cluster.addresses)
+        await wait_all_led(cluster, groups)
         figures["create_led_s"] = time.perf_counter() - started
         figures["create_pass_ms_max"] = max(await used(cluster, "pass_ms_max"))
 
         started = time.perf_counter()
-        answers = await cluster.ask({"do": "each", "outstanding": outstanding // MEMBERS})
+        answers = await cluster.ask("each", outstanding=outstanding // MEMBERS)
         figures["writes_s"] = time.perf_counter() - started
         written = sum(answer["written"] for answer in answers)
         if written != groups:
@@ -85,7 +83,7 @@ async def once(groups: int, outstanding: int, seconds: float, kill: bool) -> Fig
         figures["p50_ms"] = max(answer["p50_ms"] for answer in answers)
         figures["p99_ms"] = max(answer["p99_ms"] for answer in answers)
         while any(  # noqa: ASYNC110 - in other processes
-            answer["applied"] != groups for answer in await cluster.ask({"do": "counted"})
+            answer["applied"] != groups for answer in await cluster.ask("counted")
         ):
             await trio.sleep(0.1)
         figures["applied_s"] = time.perf_counter() - started - figures["writes_s"]

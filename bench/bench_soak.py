@@ -16,7 +16,6 @@ the least-squares slope after the first third.
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import socket
@@ -25,7 +24,6 @@ import statistics
 import struct
 import sys
 import traceback
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -36,8 +34,10 @@ import trustme
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, Row, RunFailed, arguments
 from bench.peers.processes import started, wait_ready
+from bench.peers.store import boundaries_option
 from bench.soak_load import BOUNDARIES, CLIENTS, Client
 from multiraft.admin.routes import PREFIX
+from multiraft.cli.demo.cluster import open_cluster
 from multiraft.cli.lab.watch import used
 from multiraft.cli.ports import free_ports
 from multiraft.cli.scratch import scratch_folder
@@ -134,26 +134,11 @@ def verdicts(figures: Figures) -> list[tuple[bool, str]]:
 
 
 async def mixed(folder: str, seconds: float) -> Figures:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(9)]
-    peers, https, resps = addresses[:3], addresses[3:6], addresses[6:]
-    commands: dict[str, Sequence[str]] = {
-        f"{folder}/{n}.log": (
-            *("env", f"MULTIRAFT_KV_BOUNDARIES={json.dumps(BOUNDARIES)}"),
-            *(sys.executable, "-m", "multiraft", "serve", f"--data-dir={folder}/{n}"),
-            f"--set=max_log_bytes={LOG_BYTES}",
-            *(
-                f"--listen={peers[n]}",
-                f"--http={https[n]}",
-                f"--redis={resps[n]}",
-                f"--peers={','.join(peers)}",
-            ),
-        )
-        for n in range(3)
-    }
+    options = [boundaries_option(folder, BOUNDARIES), f"--set=max_log_bytes={LOG_BYTES}"]
     counts = {"rounds": 0, "failed": 0}
 
     async def drive(client: Client, interval_s: float) -> None:
-        rounds = client(https[0], resps[0])
+        rounds = client(hosts[0].http, hosts[0].door.address)
         while (began := trio.current_time()) < start + seconds:
             try:
                 with trio.fail_after(2 * TIMEOUT_S):
@@ -162,13 +147,16 @@ async def mixed(folder: str, seconds: float) -> Figures:
             except Exception:
                 traceback.print_exc()
                 counts["failed"] += 1
-                rounds = client(https[0], resps[0])
+                rounds = client(hosts[0].http, hosts[0].door.address)
             await trio.sleep_until(min(began + interval_s, start + seconds))
         await trio.to_thread.run_sync(rounds.close)
 
-    async with started(commands) as hosts, trio.open_nursery() as nursery:
-        await wait_ready(dict.fromkeys(https, http1("/ready")), [*commands], TIMEOUT_S)
-        samples = Samples("mixed", {f"{folder}/{n}": host.pid for n, host in enumerate(hosts)})
+    async with open_cluster(folder, 3, begin=3, options=options) as cluster, trio.open_nursery() as nursery:
+        hosts = cluster.hosts
+        await wait_ready(
+            {each.http: http1("/ready") for each in hosts}, [each.log for each in hosts], TIMEOUT_S
+        )
+        samples = Samples("mixed", {each.data_dir: each.child.process.pid for each in hosts if each.child})
         start = trio.current_time()
         for each in CLIENTS.items():
             nursery.start_soon(drive, *each)

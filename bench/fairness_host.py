@@ -53,9 +53,7 @@ class FairWorker(Worker):
 
     async def _saturate(self, load: Load, outstanding: int) -> None:
         with self._heat:
-            async with trio.open_nursery() as nursery:
-                for number in range(outstanding):
-                    nursery.start_soon(load.one, number)
+            await load.run(outstanding, rate=0)
 
     async def cool(self, _: dict[str, Any]) -> dict[str, Any]:
         """The end of what `hot` began."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -11,6 +10,7 @@ import attrs
 import trio
 
 from bench.measure import RunFailed
+from multiraft.cli.lab.watch import used
 
 
 @attrs.frozen
@@ -22,14 +22,11 @@ class Servers:
     processes: Sequence[trio.Process]
 
     def cpu_s(self) -> float:
-        """User and system time of all servers so far (proc(5) stat)."""
-        ticks = 0
-        for process in self.processes:
-            with open(f"/proc/{process.pid}/stat", encoding="utf-8") as file:
-                # The name, in parentheses, may hold spaces.
-                fields = file.read().rpartition(")")[2].split()
-            ticks += int(fields[11]) + int(fields[12])
-        return ticks / os.sysconf("SC_CLK_TCK")
+        """User and system time of all servers so far. Raises: RunFailed."""
+        usages = [used(process.pid) for process in self.processes]
+        if None in usages:
+            raise RunFailed("a server has ended")
+        return sum(cpu_s for cpu_s, _ in filter(None, usages))
 
 
 @asynccontextmanager

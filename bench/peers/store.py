@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from pathlib import Path
 
-from bench.measure import ROOT
-from bench.peers.processes import Servers, started, wait_ready
-from multiraft.cli.ports import free_ports
+from bench.peers.processes import Servers, wait_ready
+from multiraft.cli.demo.cluster import open_cluster
 
 MEMBERS = 3
 PATIENCE_S = 60.0
@@ -21,38 +20,26 @@ def request(key: bytes, payload: int, address: str = "localhost") -> bytes:
     return head.encode() + bytes(payload)
 
 
+def boundaries_option(folder: str, keys: Sequence[str]) -> str:
+    """An option of `serve` that cuts the initial ranges at `keys`. They go into a configuration file."""
+    path = Path(folder, "store.toml")
+    path.write_text(f"[kv]\nboundaries = {json.dumps(keys)}\n", encoding="utf-8")
+    return f"--config={path}"
+
+
 @asynccontextmanager
 async def open_store(
-    folder: str,
-    groups: int,
-    keys: Sequence[str],
-    *,
-    redis: bool = False,
-    flags: Sequence[str] = (),
-    settings: Sequence[str] = (),
+    folder: str, groups: int, keys: Sequence[str], *, redis: bool = False, flags: Sequence[str] = ()
 ) -> AsyncIterator[Servers]:
     """Three hosts whose ranges are cut by `keys`; with `redis`, the addresses are those for Redis' clients.
 
     Raises: RunFailed.
     """
-    ports = free_ports(3 * MEMBERS)
-    hosts = [f"127.0.0.1:{port}" for port in ports[:MEMBERS]]
-    https = [f"127.0.0.1:{port}" for port in ports[MEMBERS : 2 * MEMBERS]]
-    doors = [f"127.0.0.1:{port}" for port in ports[2 * MEMBERS :]]
     cuts = [keys[len(keys) * number // groups] for number in range(1, groups)]
-    commands = {
-        f"{folder}/store{number}.log": (
-            *(("env", f"MULTIRAFT_KV_BOUNDARIES={json.dumps(cuts)}") if cuts else ()),
-            *("env", *settings),
-            *(sys.executable, "-m", "multiraft", "serve", "--listen", host, "--http", http),
-            *("--data-dir", f"{folder}/store{number}", "--peers", ",".join(hosts)),
-            *("--cluster-id", "bench", "--redis", door, *flags),
-        )
-        for number, (host, http, door) in enumerate(zip(hosts, https, doors, strict=True))
-    }
-    assert ROOT.is_dir()
-    async with started(commands) as processes:
-        await wait_ready({http: request(b"ready", 1) for http in https}, list(commands), PATIENCE_S)
-        probes = dict.fromkeys(https, b"GET /ready HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        await wait_ready(probes, list(commands), PATIENCE_S)
-        yield Servers(doors if redis else https, processes)
+    options = [*flags, boundaries_option(folder, cuts)] if cuts else flags
+    async with open_cluster(folder, MEMBERS, begin=MEMBERS, options=options) as cluster:
+        https, logs = [host.http for host in cluster.hosts], [host.log for host in cluster.hosts]
+        for probe in (request(b"ready", 1), b"GET /ready HTTP/1.1\r\nHost: localhost\r\n\r\n"):
+            await wait_ready(dict.fromkeys(https, probe), logs, PATIENCE_S)
+        addresses = [host.door.address for host in cluster.hosts] if redis else https
+        yield Servers(addresses, [host.child.process for host in cluster.hosts if host.child])

@@ -32,6 +32,7 @@ class Child:
     def __init__(self, name: str, process: trio.Process, log: str) -> None:
         self.name = name
         self.process = process
+        self.was_killed = False
         self._log = log
         self._buffer = bytearray()
         self._sending = trio.Lock()
@@ -103,6 +104,7 @@ class Child:
     async def kill(self) -> None:
         """SIGKILL, and wait until it is gone: nothing of it runs or holds a port afterwards."""
         with trio.CancelScope(shield=True):
+            self.was_killed = True
             self.process.kill()
             await self.process.wait()
             await self._close_pipes()
@@ -141,13 +143,6 @@ async def start_child(name: str, module: str, arguments: Sequence[str], log: str
             process_group=0,
         )
     return Child(name, process, log)
-
-
-async def ask_all(children: Sequence[Child], message: dict[str, Any]) -> list[dict[str, Any]]:
-    """The same to all of them at once; their answers in order."""
-    for child in children:
-        await child.send(message)
-    return [await child.receive() for child in children]
 
 
 async def stop_all(children: Sequence[Child], patience_s: float = 5.0) -> None:

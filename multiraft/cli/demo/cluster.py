@@ -1,4 +1,4 @@
-"""A cluster of `multiraft serve` processes on this machine, and the clients of each host."""
+"""A cluster of `multiraft serve` processes on this machine, and the clients of each host. Also for bench/."""
 
 from __future__ import annotations
 

@@ -16,13 +16,12 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cli.children import Child, ChildFailed, ask_all, stop_all
+from multiraft.cli.children import ChildFailed
 from multiraft.cli.deadline import TookTooLong, deadline
-from multiraft.cli.lab.hosts import make_groups, spread_leaders, start_again, start_hosts, wait_settled
+from multiraft.cli.lab.hosts import Hosts
 from multiraft.cli.lab.run import Plan, patience_s, start_load, summary
 from multiraft.cli.lab.watch import Processors, quantile_ms
 from multiraft.cli.output import Progress
-from multiraft.cli.scratch import scratch_folder
 from multiraft.counts import count
 
 FIRST, LAST = 1_000, 128_000
@@ -96,10 +95,11 @@ async def fit(
     smaller = SMALLER if plan.rate or plan.code else ()
     steps: list[Step] = []
     untried = stopped = None
-    with scratch_folder("fit", data_dir) as folder:
-        ladder = _Ladder(plan, folder, shown)
+    async with plan.open_hosts(data_dir) as hosts:
+        with deadline(patience_s(0), "the hosts to start"):
+            await hosts.start(plan.hosts)
+        ladder = _Ladder(plan, hosts, shown)
         try:
-            await ladder.start()
             for size in sorted(sizes) or (*smaller, *_doubling()):
                 # The first sizes show little but the memory of the interpreter.
                 if len(steps) > bool(smaller) and _on_line(steps, "rss_mib", size) > limits["rss_mib"].value:
@@ -113,8 +113,6 @@ async def fit(
             if not steps or (isinstance(error, ChildFailed) and not plan.code):
                 raise
             stopped = f"this machine does not get there: {error}"
-        finally:
-            await stop_all(ladder.children)
     groups, reason = knee(steps, limits, untried)
     return {
         "hosts": plan.hosts,
@@ -133,36 +131,27 @@ def _doubling() -> Iterator[int]:
 class _Ladder:
     """Hosts that get more groups with every step."""
 
-    def __init__(self, plan: Plan, folder: str, shown: Progress) -> None:
-        self.children: list[Child] = []
-        self._plan, self._hosts = plan, plan.hosts
-        self._folder = folder
-        self._first = plan.host_options
-        self._shown = shown
-        self._addresses: list[str] = []
+    def __init__(self, plan: Plan, hosts: Hosts, shown: Progress) -> None:
+        self._plan, self._hosts, self._shown = plan, hosts, shown
         self._groups = 0
-
-    async def start(self) -> None:
-        with deadline(patience_s(0), "the hosts to start"):
-            self._addresses = await start_hosts(self._hosts, self._folder, self.children, **self._first)
 
     async def climb(self, groups: int, seconds: float) -> Step:
         """Have so many groups in all, and measure them."""
         say, patience = self._shown.say, patience_s(groups)
         with deadline(patience, f"{groups:,} groups to be made and have a leader"):
-            await make_groups(self._groups + 1, groups, self._addresses, self.children, self._shown)
+            await self._hosts.make_groups(self._groups + 1, groups, self._shown)
         self._groups = groups
         with deadline(patience, f"{groups:,} groups to settle"):
             say(f"{groups:,} groups: waiting for them to settle")
-            await spread_leaders(self.children)
-            await wait_settled(self.children)
+            await self._hosts.spread_leaders()
+            await self._hosts.wait_settled()
         seconds = min(seconds, IDLE_S) if self._plan.rate else seconds
         say(f"{groups:,} groups: measuring idle cost for {seconds:g} s")
-        await ask_all(self.children, {"do": "mark"})
-        processors = Processors(self.children)
+        await self._hosts.ask("mark")
+        processors = Processors(self._hosts.children)
         await trio.sleep(seconds)
         others = processors.others_mean()
-        idle = await ask_all(self.children, {"do": "stop"})
+        idle = await self._hosts.ask("stop")
         loaded = await self._under_load(attrs.evolve(self._plan, groups=groups)) if self._plan.rate else {}
         say(f"{groups:,} groups: killing a host")
         with deadline(patience, f"{groups:,} groups to have a leader after a host was killed"):
@@ -183,11 +172,11 @@ class _Ladder:
     async def _under_load(self, plan: Plan) -> Step:
         self._shown.say(f"{plan.groups:,} groups: measuring under load for {plan.seconds:g} s")
         with deadline(patience_s(plan.groups) + plan.warmup + plan.seconds, "the load to be measured"):
-            await start_load(plan, self.children, await spread_leaders(self.children))
+            await start_load(plan, self._hosts.children, await self._hosts.spread_leaders())
             await trio.sleep(plan.warmup)
-            await ask_all(self.children, {"do": "mark"})
+            await self._hosts.ask("mark")
             await trio.sleep(plan.seconds)
-            results = await ask_all(self.children, {"do": "stop"})
+            results = await self._hosts.ask("stop")
         # An operation that has failed or is still waiting has no latency, and must not make p99 look good.
         samples = [sample for each in results for sample in each["latencies_us"] + each["waiting_us"]]
         samples += [round(plan.seconds * 1e6)] * sum(each["failures"] for each in results)
@@ -196,20 +185,17 @@ class _Ladder:
     async def _lose_one(self) -> float | None:
         """Seconds until the others lead all groups; None: without a majority they never will."""
         began = perf_counter()
-        await self.children[-1].kill()
-        left = self.children[:-1]
-        if 2 * len(left) <= self._hosts:
+        await self._hosts.children[-1].kill()
+        if self._plan.hosts < 3:
             return None
-        # Nobody tells this process when a group gets a leader.
-        while sum(each["leading"] for each in await ask_all(left, {"do": "leading"})) < self._groups:  # noqa: ASYNC110 - they are other processes
-            await trio.sleep(LOOK_S)
+        await self._hosts.wait_led(self._groups, LOOK_S)
         return round(perf_counter() - began, 2)
 
     async def _bring_back(self) -> float:
         """Seconds until it knows a leader of each of its groups again."""
         began = perf_counter()
-        await start_again(self.children, self._hosts, self._folder, self._first, self._addresses[-1])
-        await self.children[-1].ask({"do": "leaders"})
+        await self._hosts.restart_last()
+        await self._hosts.children[-1].ask({"do": "leaders"})
         return round(perf_counter() - began, 2)
 
 

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
 import trio
 
-from multiraft.cli.children import Child, ask_all, start_child
-from multiraft.cli.lab.bench_config import TRANSACTION_MODES
-from multiraft.cli.lab.ycsb import MODE
+from multiraft.cli.children import Child, start_child, stop_all
 from multiraft.cli.output import Progress
+from multiraft.cli.scratch import scratch_folder
 from multiraft.counts import count
 
 GROUPS_AT_ONCE = 1000
@@ -20,76 +20,96 @@ SETTLED_LOOKS = 3
 """Looks in a row, a second apart, at which nothing may have changed before groups count as settled."""
 
 
-async def start_hosts(
-    count: int,
-    folder: str,
-    children: list[Child],
-    mode: str,
-    payload: int,
-    settings: Mapping[str, Any],
-    code: Sequence[str] = (),
-) -> list[str]:
-    """Start them side by side and add them to `children`; their addresses."""
-    first = {"mode": mode, "payload": payload, "settings": dict(settings), "code": code}
-    for number in range(1, count + 1):
-        children.append(await _spawn(number, folder, first))  # noqa: PERF401 - or one that fails would stay
-    return [str((await child.receive())["address"]) for child in children]
+class Hosts:
+    """Processes that run `bench_host.main`, with their data and logs in `folder`."""
+
+    def __init__(self, folder: str, module: str, arguments: Sequence[str], first: Mapping[str, Any]) -> None:
+        self.children: list[Child] = []
+        self.addresses: list[str] = []
+        self._folder, self._module, self._arguments, self._first = folder, module, arguments, first
+
+    async def start(self, hosts: int) -> None:
+        """Start them side by side."""
+        for number in range(1, hosts + 1):
+            self.children.append(await self._spawn(number))
+        self.addresses = [str((await child.receive())["address"]) for child in self.children]
+
+    async def restart_last(self) -> None:
+        """Replace the last host, which was killed, on its data and address. Returns once it answers."""
+        assert self.children[-1].was_killed, "two processes on one data folder"
+        self.children[-1] = await self._spawn(len(self.children), listen=self.addresses[-1])
+        await self.children[-1].receive()
+
+    async def _spawn(self, number: int, **own: str) -> Child:
+        data_dir = os.path.join(self._folder, f"host{number}")
+        child = await start_child(f"host {number}", self._module, self._arguments, f"{data_dir}.log")
+        try:
+            await child.send({**self._first, "data_dir": data_dir, "settings": self._first["settings"] | own})
+        except BaseException:
+            await child.kill()
+            raise
+        return child
+
+    async def ask(self, do: str, **arguments: object) -> list[dict[str, Any]]:
+        """Call a method of `Worker` at once on all hosts that were not killed. Returns their answers.
+
+        For work that they divide, each is told which `part` of how many `hosts` it is.
+        """
+        asked = [child for child in self.children if not child.was_killed]
+        for part, child in enumerate(asked):
+            await child.send({"do": do, "hosts": len(asked), "part": part, **arguments})
+        return [await child.receive() for child in asked]
+
+    async def make_groups(self, first: int, last: int, shown: Progress) -> None:
+        """Some at a time: hosts that hold so many elections at once that they are late for them hold more."""
+        for start in range(first, last + 1, GROUPS_AT_ONCE):
+            shown.say(f"making {count(last, 'group')}, {start - 1:,} of them led")
+            end = min(last, start + GROUPS_AT_ONCE - 1)
+            await self.ask("create", first=start, last=end, members=self.addresses)
+            await self.ask("leaders")
+
+    async def spread_leaders(self, rounds: int = BALANCE_ROUNDS_MAX) -> list[list[int]]:
+        """Even out who leads how many groups; which each host leads then."""
+        for _ in range(rounds):
+            led: list[list[int]] = [answer["led"] for answer in await self.ask("leaders")]
+            moves = balancing_moves(led)
+            if not any(moves):
+                break
+            for child, own in zip(self.children, moves, strict=True):
+                await child.ask({"do": "transfer", "moves": own})
+        return led
+
+    async def wait_led(self, groups: int, look_s: float) -> None:
+        """Poll every `look_s` until the hosts lead so many groups."""
+        while sum(each["leading"] for each in await self.ask("leading")) < groups:  # noqa: ASYNC110 - they are other processes
+            await trio.sleep(look_s)
+
+    async def wait_settled(self) -> None:
+        """Every group has a leader and nothing to do, and no more of them come to rest."""
+        seen: list[dict[str, Any]] = []
+        looks = 0
+        while looks < SETTLED_LOOKS:
+            await trio.sleep(1)
+            answers = await self.ask("settled")
+            quiet = not any(answer["waiting"] for answer in answers) and answers == seen
+            looks = looks + 1 if quiet else 0
+            seen = answers
 
 
-async def start_again(
-    children: list[Child], number: int, folder: str, first: Mapping[str, Any], address: str
-) -> None:
-    """Put a new process in the place of a host that was killed, on its data; returns once it answers.
+@asynccontextmanager
+async def open_hosts(
+    data_dir: str | None, module: str, arguments: Sequence[str] = (), **first: Any
+) -> AsyncIterator[Hosts]:
+    """Hosts that are not started yet. They and their data end with the block.
 
-    Args:
-        children: The hosts.
-        number: Which of them was killed, from 1.
-        folder: Where the hosts' data is.
-        first: `mode`, `payload` and `settings`, as they were.
-        address: Where it listened.
+    `first` is the `mode`, `payload` and `settings` of `bench_host.serve`.
     """
-    assert children[number - 1].process.returncode is not None, "two processes on one data folder"
-    settings = {**first["settings"], "listen": address}
-    children[number - 1] = await _spawn(number, folder, {**first, "settings": settings})
-    await children[number - 1].receive()
-
-
-async def _spawn(number: int, folder: str, first: Mapping[str, Any]) -> Child:
-    log = os.path.join(folder, f"host{number}.log")
-    on_store = first["mode"].startswith(MODE) or first["mode"] in TRANSACTION_MODES
-    module = "multiraft.cli.lab.ycsb_host" if on_store else "multiraft.cli.lab.bench_host"
-    if code := first.get("code", ()):
-        module = "multiraft.cli.lab.machine_host"
-    child = await start_child(f"host {number}", module, code, log)
-    try:
-        await child.send({"data_dir": os.path.join(folder, f"host{number}"), **first})
-    except BaseException:
-        await child.kill()
-        raise
-    return child
-
-
-async def make_groups(
-    first: int, last: int, addresses: Sequence[str], children: Sequence[Child], shown: Progress
-) -> None:
-    """Some at a time: hosts that hold so many elections at once that they are late for them hold more."""
-    for start in range(first, last + 1, GROUPS_AT_ONCE):
-        shown.say(f"making {count(last, 'group')}, {start - 1:,} of them led")
-        end = min(last, start + GROUPS_AT_ONCE - 1)
-        await ask_all(children, {"do": "create", "first": start, "last": end, "members": list(addresses)})
-        await ask_all(children, {"do": "leaders"})
-
-
-async def spread_leaders(children: Sequence[Child]) -> list[list[int]]:
-    """Even out who leads how many groups; which each host leads then."""
-    for _ in range(BALANCE_ROUNDS_MAX):
-        led: list[list[int]] = [answer["led"] for answer in await ask_all(children, {"do": "leaders"})]
-        moves = balancing_moves(led)
-        if not any(moves):
-            break
-        for child, own in zip(children, moves, strict=True):
-            await child.ask({"do": "transfer", "moves": own})
-    return led
+    with scratch_folder("bench", data_dir) as folder:
+        hosts = Hosts(folder, module, arguments, first)
+        try:
+            yield hosts
+        finally:
+            await stop_all(hosts.children)
 
 
 def balancing_moves(led: Sequence[Sequence[int]]) -> list[list[tuple[int, int]]]:
@@ -103,15 +123,3 @@ def balancing_moves(led: Sequence[Sequence[int]]) -> list[list[tuple[int, int]]]
         for group in led[host][target[host] :]:
             moves[host].append((group, takers.pop() + 1))
     return moves
-
-
-async def wait_settled(children: Sequence[Child]) -> None:
-    """Every group has a leader and nothing to do, and no more of them come to rest."""
-    seen: list[dict[str, Any]] = []
-    looks = 0
-    while looks < SETTLED_LOOKS:
-        await trio.sleep(1)
-        answers = await ask_all(children, {"do": "settled"})
-        quiet = not any(answer["waiting"] for answer in answers) and answers == seen
-        looks = looks + 1 if quiet else 0
-        seen = answers

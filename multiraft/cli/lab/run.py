@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from time import perf_counter
 from typing import Any
 
 import attrs
 import trio
 
-from multiraft.cli.children import Child, ChildFailed, ask_all, stop_all
+from multiraft.cli.children import Child, ChildFailed
 from multiraft.cli.deadline import deadline
 from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.faults import Faults, inflict
-from multiraft.cli.lab.hosts import make_groups, spread_leaders, start_again, start_hosts, wait_settled
+from multiraft.cli.lab.hosts import Hosts, open_hosts
 from multiraft.cli.lab.watch import Processors, histogram, load_curves, quantile_ms, step_s
+from multiraft.cli.lab.ycsb import MODE
 from multiraft.cli.output import Progress
-from multiraft.cli.scratch import scratch_folder
 from multiraft.compiled import BUILD
 from multiraft.counts import count
 
@@ -54,9 +55,11 @@ class Plan:
     code: tuple[str, ...] = ()
     """`--machines` and `--proposal`, if either is given."""
 
-    @property
-    def host_options(self) -> dict[str, Any]:
-        return {"mode": self.mode, "payload": self.payload, "settings": self.settings, "code": self.code}
+    def open_hosts(self, data_dir: str | None) -> AbstractAsyncContextManager[Hosts]:
+        on_store = self.mode.startswith(MODE) or self.mode in TRANSACTION_MODES
+        program = "machine_host" if self.code else "ycsb_host" if on_store else "bench_host"
+        first = {"mode": self.mode, "payload": self.payload, "settings": self.settings}
+        return open_hosts(data_dir, f"multiraft.cli.lab.{program}", self.code, **first)
 
 
 def patience_s(groups: int) -> float:
@@ -71,63 +74,57 @@ async def measure(plan: Plan, data_dir: str | None, shown: Progress) -> dict[str
         `summary`, what `--json` prints; `load`, `processors` and `events`, what happened over time;
         `histogram` of latencies; `others`, processors that others took; `counters` by host.
     """
-    children: list[Child] = []
-    with scratch_folder("bench", data_dir) as folder:
-        try:
-            return await _conduct(plan, folder, children, shown)
-        finally:
-            await stop_all(children)
+    async with plan.open_hosts(data_dir) as hosts:
+        await _prepare(plan, hosts, shown)
+        return await _window(plan, hosts, shown)
 
 
-async def _conduct(plan: Plan, folder: str, children: list[Child], shown: Progress) -> dict[str, Any]:
+async def _prepare(plan: Plan, hosts: Hosts, shown: Progress) -> None:
     patience = patience_s(plan.groups)
     with deadline(patience, "the hosts to start"):
         shown.say(f"starting {count(plan.hosts, 'host')}")
-        addresses = await start_hosts(plan.hosts, folder, children, **plan.host_options)
+        await hosts.start(plan.hosts)
     with deadline(patience, "every group to be made and have a leader"):
-        await make_groups(1, plan.groups, addresses, children, shown)
+        await hosts.make_groups(1, plan.groups, shown)
     with deadline(patience, "the leaders to be spread"):
         shown.say("spreading the leaders")
-        led = await spread_leaders(children)
+        led = await hosts.spread_leaders()
     if plan.records:
         with deadline(START_TIMEOUT_S + plan.records / RECORDS_PER_TIMEOUT_S, "the records to be loaded"):
             shown.say(f"loading {count(plan.records, 'record')}")
-            await _fill(plan, children)
+            await hosts.ask("fill", records=plan.records, groups=plan.groups)
     if plan.mode == "idle":
         with deadline(patience, "the groups to settle"):
             shown.say("waiting for the groups to settle")
-            await wait_settled(children)
+            await hosts.wait_settled()
     else:
-        await start_load(plan, children, led)
-        await _watch(plan.warmup, "warming up", _loaded(plan, children), shown)
-    return await _window(plan, folder, children, addresses, shown)
+        await start_load(plan, hosts.children, led)
+        await _watch(plan.warmup, "warming up", _loaded(plan, hosts.children), shown)
 
 
-async def _window(
-    plan: Plan, folder: str, children: list[Child], addresses: Sequence[str], shown: Progress
-) -> dict[str, Any]:
+async def _window(plan: Plan, hosts: Hosts, shown: Progress) -> dict[str, Any]:
     """The measured seconds, and whatever is to happen in them."""
     step = step_s(plan.seconds)
     events: list[dict[str, Any]] = []
 
     async def back() -> None:
-        await start_again(children, plan.hosts, folder, plan.host_options, addresses[-1])
-        await children[-1].ask({"do": "mark", "step_s": step})
+        await hosts.restart_last()
+        await hosts.children[-1].ask({"do": "mark", "step_s": step})
 
-    await ask_all(children, {"do": "mark", "step_s": step})
-    start, processors = perf_counter(), Processors(children)
+    await hosts.ask("mark", step_s=step)
+    start, processors = perf_counter(), Processors(hosts.children)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(processors.watch, step)
         async with trio.open_nursery() as window:
-            window.start_soon(inflict, plan.faults, children, back, events)
+            window.start_soon(inflict, plan.faults, hosts.children, back, events)
             if plan.mode == "idle":
                 await trio.sleep(plan.seconds)
             else:
-                await _watch(plan.seconds, "measuring", _loaded(plan, children), shown)
+                await _watch(plan.seconds, "measuring", _loaded(plan, hosts.children), shown)
         nursery.cancel_scope.cancel()
     others, curves = processors.others_mean(), processors.curves(start)
-    results = await ask_all(children, {"do": "stop"})
-    await _check_applied(children)
+    results = await hosts.ask("stop")
+    await _check_applied(hosts)
     if failures := sum(each["failures"] for each in results):
         print(f"multiraft: {failures} operations were not acknowledged and tried again", file=sys.stderr)
     return {
@@ -139,15 +136,6 @@ async def _window(
         "others": others,
         "counters": [each["counters"] for each in results],
     }
-
-
-async def _fill(plan: Plan, children: Sequence[Child]) -> None:
-    """Each host loads its share."""
-    share = {"do": "fill", "records": plan.records, "groups": plan.groups, "hosts": len(children)}
-    for part, child in enumerate(children):
-        await child.send({**share, "part": part})
-    for child in children:
-        await child.receive()
 
 
 def _by_operation(results: Sequence[dict[str, Any]]) -> dict[str, Any]:
@@ -208,7 +196,9 @@ async def _watch(seconds: float, what: str, children: Sequence[Child], shown: Pr
     end = trio.current_time() + seconds
     before, at = 0, end
     while shown.live and trio.current_time() + 0.5 < end:
-        count = sum(answer["operations"] for answer in await ask_all(children, {"do": "count"}))
+        for child in children:
+            await child.send({"do": "count"})
+        count = sum([(await child.receive())["operations"] for child in children])
         now = trio.current_time()
         if now > at:
             shown.say(f"{what}, {end - now:.0f} s to go: {(count - before) / (now - at):,.0f} operations/s")
@@ -217,12 +207,10 @@ async def _watch(seconds: float, what: str, children: Sequence[Child], shown: Pr
     await trio.sleep_until(end)
 
 
-async def _check_applied(children: Sequence[Child]) -> None:
+async def _check_applied(hosts: Hosts) -> None:
     """A benchmark of writes that were lost would be worth nothing."""
     with deadline(START_TIMEOUT_S, "the last writes to be applied"):
-        for part, child in enumerate(children):
-            await child.send({"do": "applied", "hosts": len(children), "part": part})
-        answers = [await child.receive() for child in children]
+        answers = await hosts.ask("applied")
     applied = sum(answer["applied"] for answer in answers)
     acknowledged = sum(answer["acknowledged"] for answer in answers)
     if applied < acknowledged:
