@@ -11,7 +11,7 @@ from typing import Any, Final
 import click
 
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, group_argument
-from multiraft.cli.exits import DONE, FAILED
+from multiraft.cli.exits import DONE, FAILED, CommandGroup
 from multiraft.cli.output import print_json, print_table, progress
 from multiraft.cli.status import host_state, key_range, machine_name, trouble_lines, verdict_line, version_of
 from multiraft.config import normalize_address
@@ -44,9 +44,8 @@ wait_option = click.option(
 )
 
 
-@click.group("cluster", invoke_without_command=True)
-@click.pass_context
-def command(ctx: click.Context) -> int:
+@click.group("cluster", cls=CommandGroup)
+def command() -> None:
     """Inspect and manage a cluster with automatic replica placement.
 
     HOST is a host number or listen address from `multiraft cluster status`. --host is the HTTP address of any
@@ -56,10 +55,6 @@ def command(ctx: click.Context) -> int:
       multiraft cluster status --host 10.0.0.1:8001
       multiraft cluster drain 3 --host 10.0.0.1:8001
     """
-    if ctx.invoked_subcommand is not None:
-        return DONE
-    click.echo(ctx.get_help(), err=True)
-    return 2
 
 
 @command.command("status")

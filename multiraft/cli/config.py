@@ -18,6 +18,7 @@ import attrs
 import click
 
 from multiraft.admin.guard import OPEN_ADDRESS, host_of, is_loopback
+from multiraft.cli.exits import CommandGroup
 from multiraft.cli.output import print_facts, print_json
 from multiraft.config import HostConfig, TlsConfig, normalize_address, read_token
 from multiraft.errors import ConfigError
@@ -37,9 +38,8 @@ SECRETS: Final = {"admin_token", "http_token", "redis_password"}
 file_argument = click.argument("path", metavar="FILE", type=click.Path(dir_okay=False))
 
 
-@click.group("config", invoke_without_command=True)
-@click.pass_context
-def command(ctx: click.Context) -> int:
+@click.group("config", cls=CommandGroup)
+def command() -> None:
     """Create and check configuration files for `multiraft serve --config`.
 
     \b
@@ -47,10 +47,6 @@ def command(ctx: click.Context) -> int:
       multiraft config check host.toml
       MULTIRAFT_LISTEN=10.0.0.2:7001 multiraft config show host.toml
     """
-    if ctx.invoked_subcommand is not None:
-        return 0
-    click.echo(ctx.get_help(), err=True)
-    return 2
 
 
 @command.command("default")

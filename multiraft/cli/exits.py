@@ -9,7 +9,9 @@ A process of `multiraft serve --hosts` tells its parent by 3 that it was removed
 from __future__ import annotations
 
 import signal
-from typing import Final
+from typing import Any, Final
+
+import click
 
 DONE: Final = 0
 FAILED: Final = 1
@@ -26,3 +28,17 @@ class Interrupted(Exception):
     def __init__(self, number: int) -> None:
         super().__init__(f"ended by {signal.Signals(number).name}")
         self.signal = number
+
+
+class CommandGroup(click.Group):
+    """Without a subcommand, it prints its help on standard error and returns WRONG_USAGE."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(invoke_without_command=True, **options)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        status = super().invoke(ctx)
+        if ctx.invoked_subcommand is not None:
+            return status
+        click.echo(ctx.get_help(), err=True)
+        return WRONG_USAGE

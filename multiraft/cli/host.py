@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from multiraft.cli.admin import Api, HostRefused, HostUnreachable, Starting, asks_host, timeout_option
 from multiraft.cli.cluster_commands import POLL_S, TIMEOUT_S, cluster_of, drained, left, named
-from multiraft.cli.exits import DONE, FAILED
+from multiraft.cli.exits import DONE, FAILED, CommandGroup
 from multiraft.cli.output import how_far, print_json, print_table, progress
 from multiraft.cli.status import host_table, verdict_line, whole_if_any, without_directory
 from multiraft.config import normalize_address
@@ -45,9 +45,8 @@ def _as_address(_: click.Context, argument: click.Parameter, text: str) -> str:
 address_argument = click.argument("leaving", metavar="ADDRESS", callback=_as_address)
 
 
-@click.group("host", invoke_without_command=True)
-@click.pass_context
-def command(ctx: click.Context) -> int:
+@click.group("host", cls=CommandGroup)
+def command() -> None:
     """List hosts, or change one host's membership in all groups.
 
     ADDRESS is a listen address from `multiraft host list`. --host is the HTTP address of any host that has
@@ -57,10 +56,6 @@ def command(ctx: click.Context) -> int:
       multiraft host list --host 10.0.0.1:8001
       multiraft host replace 10.0.0.3:7001 --with 10.0.0.4:8001 --host 10.0.0.1:8001
     """
-    if ctx.invoked_subcommand is not None:
-        return DONE
-    click.echo(ctx.get_help(), err=True)
-    return 2
 
 
 @command.command("list")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from multiraft.cli.exits import DONE, FAILED, WRONG_USAGE, Interrupted
+from multiraft.cli.exits import DONE, FAILED, WRONG_USAGE, CommandGroup, Interrupted
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.logs import tell
 
@@ -96,7 +96,7 @@ Run `multiraft COMMAND --help` for options and more examples.
 """
 
 
-class LazyGroup(click.Group):
+class LazyGroup(CommandGroup):
     """A group whose commands are imported when they are called, so that `--help` is quick."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
@@ -151,19 +151,12 @@ def _version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
         ctx.exit()
 
 
-@click.group(
-    cls=LazyGroup, invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]}
-)
+@click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option(
     "--version", is_flag=True, is_eager=True, expose_value=False, callback=_version, help="Print the version."
 )
-@click.pass_context
-def multiraft(ctx: click.Context) -> int:
+def multiraft() -> None:
     """Run and manage multiraft hosts and clusters."""
-    if ctx.invoked_subcommand is not None:
-        return DONE
-    print(ctx.get_help(), file=sys.stderr)
-    return WRONG_USAGE
 
 
 def run(arguments: Sequence[str] | None = None) -> int:

@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from multiraft.cli.admin import Api, MemberName, asks_host, group_argument, timeout_option
+from multiraft.cli.exits import CommandGroup
 from multiraft.cli.output import print_json
 from multiraft.cli.status import print_members
 
@@ -21,17 +22,12 @@ expected_option = click.option(
 )
 
 
-@click.group("members", invoke_without_command=True)
-@click.pass_context
-def command(ctx: click.Context) -> int:
+@click.group("members", cls=CommandGroup)
+def command() -> None:
     """Show and change a group's members, through any host that has a replica.
 
     MEMBER is a member id or a listen address.
     """
-    if ctx.invoked_subcommand is not None:
-        return 0
-    click.echo(ctx.get_help(), err=True)
-    return 2
 
 
 @command.command("list")

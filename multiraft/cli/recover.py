@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any, Final
 
 import click
 
 from multiraft.cli.admin import Api, HostRefused, asks_host, group_argument, timeout_option
-from multiraft.cli.exits import DONE
+from multiraft.cli.exits import DONE, CommandGroup
 from multiraft.cli.host import for_all
 from multiraft.cli.output import print_json
 from multiraft.cli.status import print_group
@@ -18,17 +17,12 @@ LOST_S: Final = 10
 heard the others yet, and their groups go on."""
 
 
-@click.group("recover", invoke_without_command=True)
-@click.pass_context
-def command(ctx: click.Context) -> int:
+@click.group("recover", cls=CommandGroup)
+def command() -> None:
     """Recover a group that has permanently lost its quorum or all of its members.
 
     Both commands can lose acknowledged writes. Read docs/recovery.md first.
     """
-    if ctx.invoked_subcommand is not None:
-        return 0
-    print(ctx.get_help(), file=sys.stderr)
-    return 2
 
 
 @command.command("force-new")

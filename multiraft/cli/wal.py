@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections import Counter
 from typing import Any
 
@@ -11,6 +10,7 @@ import attrs
 import click
 
 from multiraft.cli.admin import json_option
+from multiraft.cli.exits import CommandGroup
 from multiraft.cli.output import print_facts, print_json, print_table
 from multiraft.cli.repair import repair
 from multiraft.counts import count
@@ -25,14 +25,9 @@ MEASURED = (SEGMENT_ITEM, TORN_ITEM)
 folder_argument = click.argument("data_dir", metavar="DATA_DIR")
 
 
-@click.group("wal", invoke_without_command=True)
-@click.pass_context
-def command(ctx: click.Context) -> int:
+@click.group("wal", cls=CommandGroup)
+def command() -> None:
     """Inspect, verify or repair the write-ahead log of a stopped host."""
-    if ctx.invoked_subcommand is not None:
-        return 0
-    print(ctx.get_help(), file=sys.stderr)
-    return 2
 
 
 command.add_command(repair)
