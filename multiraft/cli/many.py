@@ -19,6 +19,7 @@ from typing import Any, Final, Literal
 import trio
 
 from multiraft.admin.serve import listening
+from multiraft.backoff import Backoff
 from multiraft.cli.cpus import usable_cores
 from multiraft.cli.exits import REMOVED
 from multiraft.config import normalize_address
@@ -215,11 +216,11 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
         ends_all: Asked if its first start fails. False: it is tried again all the same.
         running: Has its process while that runs.
     """
-    pause_s = 0.0
+    backoff = Backoff(AGAIN_S, AGAIN_S_MAX)
     while True:
         began = trio.current_time()
         # Its part of the clients would wait for its start, and lose their connections if that fails.
-        late = ["--shares-late"] if pause_s else []
+        late = ["--shares-late"] if backoff.failures else []
         process = await trio.lowlevel.open_process(
             # It ends with this process, even if that is killed: its standard input ends then.
             [*python_command("multiraft"), "serve", "--watch-stdin", *late, *command],
@@ -239,10 +240,9 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
         if status == REMOVED:
             return
         if trio.current_time() - began >= SOON_S:
-            pause_s = AGAIN_S
-        elif pause_s or status == 0 or not ends_all():
-            pause_s = min(max(2 * pause_s, AGAIN_S), AGAIN_S_MAX)
-        else:
+            backoff.reset()
+        elif not backoff.failures and status != 0 and ends_all():
             raise MultiraftError(f"the host at {command[0].partition('=')[2]} ended with status {status}")
+        pause_s = backoff.failed()
         log.warning("a host exited; restarting it", host=command[0], status=status, after_s=pause_s)
         await trio.sleep(pause_s)
