@@ -33,6 +33,7 @@ from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.client import RemoteBackend, connected
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
+from multiraft.remote.messages import Ping
 from multiraft.remote.settings import Remote, configure
 
 if TYPE_CHECKING:
@@ -321,7 +322,7 @@ def _direct(settings: Callable[P, Remote]) -> Callable[P, AbstractAsyncContextMa
         with closing(
             AsyncioDirect(await asyncio.to_thread(settings, *args, **options), DatabaseHosts)
         ) as direct:
-            await direct.hosts().repeat(["ping"])
+            await direct.hosts().repeat(Ping())
             yield _ConnectedDatabase(direct, ranges.Database(RemoteBackend(direct.remote, direct.hosts)))
 
     return connect
@@ -351,7 +352,7 @@ def _direct_cluster(settings: Callable[P, Remote]) -> Callable[P, AbstractAsyncC
         _require_asyncio()
         remote = for_cluster(await asyncio.to_thread(settings, *args, **options))
         with closing(AsyncioDirect(remote, cluster_hosts)) as direct:
-            await direct.hosts().repeat(["ping"])
+            await direct.hosts().repeat(Ping())
             yield ClusterClient(direct, cluster.ClusterClient(direct.hosts))
 
     return connect

@@ -20,6 +20,17 @@ from multiraft.cluster.model.arguments import (
     checked_pairs,
     raw_idempotency_key,
 )
+from multiraft.cluster.requests import (
+    CreateRange,
+    DropRange,
+    Entries,
+    FindEnd,
+    Located,
+    Propose,
+    ProposeMany,
+    Query,
+    QueryPart,
+)
 from multiraft.cluster.scans import Part, Parts
 from multiraft.config import TlsConfig
 from multiraft.entries import RangeEntries
@@ -30,6 +41,7 @@ from multiraft.remote.failures import Failed, uncertain
 from multiraft.remote.hints import Hints
 from multiraft.remote.hosts import Hosts, Retry
 from multiraft.remote.link import CALLS, QUIET_S, Link, Request
+from multiraft.remote.messages import Message, Ping
 from multiraft.remote.settings import ATTEMPT_S, TIMEOUT_S, Remote, configure
 from multiraft.runtime.threads import require_trio, run_in_thread
 from multiraft.types import GroupId, Index
@@ -67,13 +79,13 @@ def for_cluster(remote: Remote) -> Remote:
 
 
 def cluster_hosts(remote: Remote, driver: Driver) -> Hosts:
-    return Hosts(remote, driver, lambda key: ["end", key])
+    return Hosts(remote, driver, FindEnd)
 
 
 @asynccontextmanager
 async def connected_cluster(remote: Remote) -> AsyncIterator[ClusterClient]:
     with closing(cluster_hosts(remote, TrioDriver())) as hosts:
-        await hosts.repeat(["ping"])
+        await hosts.repeat(Ping())
         yield ClusterClient(lambda: hosts)
 
 
@@ -99,8 +111,8 @@ class ClusterClient:
         check_bytes(key)
         check_bytes(data, "a proposal")
         if idempotency_key is None:
-            return self._result(await self._send_once(["propose", key, data, None]))
-        request = ["propose", key, data, raw_idempotency_key(idempotency_key)]
+            return self._result(await self._send_once(Propose(key, data, None)))
+        request = Propose(key, data, raw_idempotency_key(idempotency_key))
         return self._result(await self._hosts().resend(request, is_idempotent=True))
 
     async def propose_many(self, proposals: Iterable[tuple[bytes, bytes]]) -> list[Any]:
@@ -110,17 +122,17 @@ class ClusterClient:
         """
         results = []
         for window in _windows(checked_pairs(proposals)):
-            results += self._result(await self._send_once(["propose_many", window]))
+            results += self._result(await self._send_once(ProposeMany(window)))
         return results
 
     async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
         """Query the range that owns `key`: linearizably, or from the nearest replica if `stale`."""
         check_bytes(key)
-        return self._result(await self._hosts().repeat(["query", key, request, bool(stale)]))
+        return self._result(await self._hosts().repeat(Query(key, request, bool(stale))))
 
     def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range from `start` to `end`. `request` may be a function of each part's bounds."""
-        return Parts(self._ask_range, lambda key: self._hosts().repeat(["end", key]), start, end, request)
+        return Parts(self._ask_range, lambda key: self._hosts().repeat(FindEnd(key)), start, end, request)
 
     def entries(self, key: bytes, after: int = 0, *, group: GroupId | None = None) -> RangeEntries:
         """Iterate over the committed proposals of the range that owns `key`, in order, and wait for more."""
@@ -131,12 +143,12 @@ class ClusterClient:
     async def create_range(self, start: bytes, end: bytes | None) -> GroupId:
         """Create a range with an empty machine, unless exactly this one exists. Returns its group's id."""
         check_range(start, end)
-        return int(await self._hosts().resend(["create_range", start, end], is_idempotent=True))
+        return int(await self._hosts().resend(CreateRange(start, end), is_idempotent=True))
 
     async def drop_range(self, start: bytes, *, force: bool = False) -> None:
         """Permanently delete the range that starts at `start`. After `OutcomeUnknown`, call it again."""
         check_bytes(start)
-        await self._send_once(["drop_range", start, bool(force)])  # a repeat might meet a new range there
+        await self._send_once(DropRange(start, bool(force)))  # a repeat might meet a new range there
 
     def leader_of(self, key: bytes) -> str | None:
         """The listen address of the host that led the key's range at the last call on it, or None."""
@@ -144,14 +156,15 @@ class ClusterClient:
         return self._seen.leaders.get(key)
 
     async def _ask_range(self, key: bytes, request: Any) -> Any:
-        return self._result(await self._hosts().repeat(["part", key, request]))
+        return self._result(await self._hosts().repeat(QueryPart(key, request)))
 
-    def _result(self, reply: Sequence[Any]) -> Any:
-        if len(reply) > 1:
-            self._seen.learn(*reply[1:4])
-        return reply[0]
+    def _result(self, fields: Sequence[Any]) -> Any:
+        reply = Located.trusted(fields)
+        if reply.start is not None:
+            self._seen.learn(reply.start, reply.end, reply.leader)
+        return reply.result
 
-    async def _send_once(self, message: Sequence[object]) -> Any:
+    async def _send_once(self, message: Message) -> Any:
         """Try again only while no host can have applied it."""
         retry = Retry(hosts := self._hosts())
         while True:
@@ -159,7 +172,7 @@ class ClusterClient:
             try:
                 # A client may notice only when it sends that an idle connection was closed.
                 if time.monotonic() > self._answered_at.get(link, -inf) + QUIET_S:
-                    await link.call(Request(["ping"], CALLS, retry.attempt_s))
+                    await link.call(Request(Ping(), CALLS, retry.attempt_s))
                 is_sent = True
                 result = await link.call(Request(message, CALLS, retry.attempt_s))
             except Failed as failure:
@@ -174,7 +187,7 @@ class ClusterClient:
 
 class _Entries(RangeEntries):
     def __init__(self, hosts: Callable[[], Hosts], key: bytes, after: Index, group: GroupId | None) -> None:
-        super().__init__(lambda *place: hosts().repeat(["entries", *place], poll=True), key, after, group)
+        super().__init__(lambda *place: hosts().repeat(Entries(*place)), key, after, group)
         self._hosts = hosts
 
     async def _checkpoint(self) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
+from multiraft.ranges.backup.protocol import SnapshotRequest
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.commands import Call
@@ -106,8 +107,7 @@ class Backend(Protocol):
     def boundaries(self, first: bytes, last: bytes) -> Awaitable[list[bytes]]:
         """Where ranges probably start between two keys, in order."""
 
-    def snapshot(self, request: Sequence[Any]) -> Awaitable[Any]:
-        """See `backup/snapshots.py`."""
+    def snapshot(self, request: SnapshotRequest) -> Awaitable[Any]: ...
 
     def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]: ...
 

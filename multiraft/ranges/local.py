@@ -15,10 +15,11 @@ from multiraft.ranges.backend import Flag, LockWaiters, TrioFlag
 from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
+from multiraft.ranges.backup.protocol import SnapshotRequest
 from multiraft.ranges.backup.snapshots import SnapshotPins, Snapshots
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
-from multiraft.ranges.model.calls import Seen
+from multiraft.ranges.model.calls import ReadBody, Seen, first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.outcomes import code_of, error_of
 from multiraft.ranges.model.pages import Page
@@ -29,7 +30,7 @@ from multiraft.ranges.reads.long_polls import LongPolls
 from multiraft.ranges.reads.scans import read_page
 from multiraft.ranges.reads.waiting import Waiting
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.replica import READ_ONE
+from multiraft.ranges.requests.replica import READ_ONE, ReadOne
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tokens import token_for
@@ -111,7 +112,7 @@ class LocalBackend:
         if self.peers.older is not None:
             return [await self.sender.legacy.read_stale(call)]
         key, router = call[1], self.sender.router
-        arguments = [key, dumps(([call], (), None)), b"", True]
+        arguments = ReadOne(key, dumps(ReadBody([call], (), None).encode()), b"", True).encode()
         (outcome,) = await router.at_key(key, READ_ONE, arguments, again=True, stale=True)
         if code_of(outcome) is not None:
             raise error_of(*outcome)
@@ -120,7 +121,7 @@ class LocalBackend:
     def request(
         self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
     ) -> Awaitable[Sequence[Any]]:
-        token = None if key is None else self.token(key, calls[0][1] if calls else seen[0].key, calls)
+        token = None if key is None else self.token(key, first_key(calls) if calls else seen[0].key, calls)
         return self.sender.request(calls, token is not None or self.peers.writes(calls), seen, token)
 
     def urgent_request(
@@ -159,7 +160,7 @@ class LocalBackend:
             for _, start, _ in islice(self.sender.router.ranges.cut(first, last + b"\0"), 1, BOUNDARIES_MAX)
         ]
 
-    def snapshot(self, request: Sequence[Any]) -> Awaitable[Any]:
+    def snapshot(self, request: SnapshotRequest) -> Awaitable[Any]:
         return self.snapshots.serve(request)
 
     def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from multiraft.cluster.routing.batching import Order, Waiter
-from multiraft.ranges.model.calls import Invocation, Seen, checked_seen
+from multiraft.ranges.model.calls import Invocation, Seen, checked_seen, first_key
 from multiraft.ranges.model.functions import PUT
 from multiraft.ranges.model.limits import check_bytes, check_key
 from multiraft.ranges.model.tokens import IdempotencyKey
@@ -52,7 +52,7 @@ class Pipeline:
         ]
         sender, token = self._sender, None
         if idempotency_key is not None:
-            token = token_for(sender, idempotency_key, calls[0][1], calls)
+            token = token_for(sender, idempotency_key, first_key(calls), calls)
         sender.submit(Request(calls, True, waiter, (), token), self._order)
 
     def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from multiraft.backoff import Backoff
 from multiraft.span_map import SpanMap
 
 BYTES_MAX: Final = 8 << 20
@@ -32,8 +33,7 @@ class Hints:
 
     def __init__(self) -> None:
         self.leaders, self.lacking, self._bytes = SpanMap[str | None](None), SpanMap[bytes | None](b""), 0
-        self._pauses: dict[str, tuple[float, float]] = {}
-        """For each address, its last pause and when that ends."""
+        self._pauses: dict[str, Backoff] = {}
         self._rechecked, self._rechecked_at = dict[bytes | None, float](), -inf
         self._due: dict[bytes | None, bytes] = {}
         """A key of each range that waits for its recheck, by the range's start, oldest first."""
@@ -71,11 +71,10 @@ class Hints:
         return key
 
     def failed(self, address: str, now: float) -> None:
-        pause_s, until = self._pauses.pop(address, (0.0, now))
-        pause_s = min(max(PAUSE_S_MIN, 2 * pause_s * (now < until + SOON_S)), PAUSE_S_MAX)
-        self._pauses[address] = pause_s, now + pause_s
+        pauses = self._pauses[address] = self._pauses.pop(address, Backoff(PAUSE_S_MIN, PAUSE_S_MAX, SOON_S))
+        pauses.failed(now)
         if len(self._pauses) > FAILURES_MAX:
             del self._pauses[next(iter(self._pauses))]
 
     def may_connect(self, address: str, now: float) -> bool:
-        return address not in self._pauses or now >= self._pauses[address][1]
+        return address not in self._pauses or now >= self._pauses[address].until

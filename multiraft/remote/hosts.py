@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, Final
 
 from multiraft.database_errors import AccessDenied
@@ -23,6 +23,7 @@ from multiraft.remote.driver import Driver, sleep
 from multiraft.remote.failures import Failed, broken, uncertain
 from multiraft.remote.leaders import Leaders
 from multiraft.remote.link import CALLS, LEASES, POLLS, Link, Request
+from multiraft.remote.messages import Message
 from multiraft.remote.settings import Remote
 
 RETIRED_MAX: Final = 4
@@ -35,7 +36,7 @@ LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 class Hosts:
     """`probe` makes a cheap request for a key, whose reply brings a hint."""
 
-    def __init__(self, remote: Remote, driver: Driver, probe: Callable[[bytes], Sequence[Any]]) -> None:
+    def __init__(self, remote: Remote, driver: Driver, probe: Callable[[bytes], Message]) -> None:
         self.remote, self.driver, self._probe = remote, driver, probe
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
@@ -68,8 +69,8 @@ class Hosts:
             self.link().start(Request(self._probe(due), CALLS, self.remote.attempt_s))
         return link
 
-    def link_for(self, request: Sequence[Any], retry: Retry) -> Link:
-        link = self._leaders.links and self.hinted(wire.key_of(request), retry, wire.is_stale(request))
+    def link_for(self, request: Message, retry: Retry) -> Link:
+        link = self._leaders.links and self.hinted(request.routing_key(), retry, request.is_stale)
         return link or self.link()
 
     def _link_to(self, host: str) -> Link:
@@ -93,15 +94,14 @@ class Hosts:
         retired = sum(each.is_retired and each.closed is None for each in self._links)
         return retired < RETIRED_MAX * (1 + is_urgent)
 
-    def send(self, request: Sequence[Any], retry: Retry, *, poll: bool = False) -> Awaitable[Any]:
+    def send(self, request: Message, retry: Retry) -> Awaitable[Any]:
         """Send a request once. Raises: Failed, or the host's error."""
         if retry.hedge_s:
             return self._hedged(request, retry)
-        return self.link_for(request, retry).call(
-            Request(request, POLLS if poll else CALLS, retry.attempt_s + poll * wire.POLL_S)
-        )
+        lane, extra_s = (POLLS, wire.POLL_S) if request.is_poll else (CALLS, 0)
+        return self.link_for(request, retry).call(Request(request, lane, retry.attempt_s + extra_s))
 
-    async def _hedged(self, request: Sequence[Any], retry: Retry) -> Any:
+    async def _hedged(self, request: Message, retry: Retry) -> Any:
         """Send a copy to another host every `hedge_s`, until one is answered or the first one fails.
 
         This is for reads and stamped writes. A shorter timeout would instead starve them on a slow cluster.
@@ -156,16 +156,16 @@ class Hosts:
                 return copy
         return None
 
-    async def repeat(self, request: Sequence[Any], retry: Retry | None = None, *, poll: bool = False) -> Any:
+    async def repeat(self, request: Message, retry: Retry | None = None) -> Any:
         """Send a request that is harmless to repeat until a host answers it."""
         retry = retry or Retry(self)
         while True:
             try:
-                return await self.send(request, retry, poll=poll)
+                return await self.send(request, retry)
             except Failed as failure:
                 await retry.after(failure)
 
-    async def resend(self, request: Sequence[Any], *, is_idempotent: bool) -> Any:
+    async def resend(self, request: Message, *, is_idempotent: bool) -> Any:
         """Send a write that has no stamp. After an unknown outcome, only if it `is_idempotent`."""
         retry, in_doubt = Retry(self), False
         try:
@@ -182,7 +182,7 @@ class Hosts:
                 raise uncertain(error) from error
             raise
 
-    async def settle(self, request: Sequence[Any], failure: Failed, retry: Retry) -> list[Any]:
+    async def settle(self, request: Message, failure: Failed, retry: Retry) -> list[Any]:
         """After a failed write, return its results, or [] once it is certain never to be applied."""
         try:
             await retry.after(failure)

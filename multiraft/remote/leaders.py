@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from multiraft.config import dialable
@@ -21,6 +22,7 @@ from multiraft.remote.driver import Driver
 from multiraft.remote.failures import Failed
 from multiraft.remote.hints import Hints
 from multiraft.remote.link import Link, Request
+from multiraft.remote.messages import Hint
 from multiraft.remote.settings import Remote
 
 LINKS_MAX: Final = 64
@@ -47,16 +49,13 @@ class Leaders:
         link = self.links.get(address)
         return None if link is None or link.is_retired or link.hello is None else link
 
-    def learn(self, hint: Any) -> None:
-        match hint:
-            case [bytes(start), bytes() | None as end, str() | None as address, *rest]:
-                if address is None or address == self._dialled() or not self._open(address):
-                    address = None
-                self.hints.learn(start, end, address, bool(rest[0]) if rest else None)
-
-    def learn_leader(self, hint: Any) -> None:
-        """From a hinted host, whose replicas say nothing about those of the dialled one."""
-        self.learn(hint[:3] if isinstance(hint, list) else None)
+    def learn(self, fields: Any, *, is_dialled: bool = True) -> None:
+        """Take a hint. The replicas of a hinted host say nothing about those of the dialled one."""
+        if type(fields) is list and (hint := Hint.checked(fields[: 4 if is_dialled else 3])) is not None:
+            address = hint.address
+            if address is None or address == self._dialled() or not self._open(address):
+                address = None
+            self.hints.learn(hint.start, hint.end, address, hint.has_replica)
 
     def _open(self, address: str) -> bool:
         old, now = self.links.get(address), time.monotonic()
@@ -92,7 +91,7 @@ class HintedLink(Link):
         failover.cluster = shared.failover.cluster
         attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
         remote = replace(shared, failover=failover, attempt_s=attempt_s)
-        super().__init__(remote, leaders.driver, failover.hosts[0], leaders.learn_leader)
+        super().__init__(remote, leaders.driver, failover.hosts[0], partial(leaders.learn, is_dialled=False))
 
     def start(self, request: Request) -> None:
         shared, own_s = self._leaders.remote, self._remote.attempt_s

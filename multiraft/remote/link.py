@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from websockets.utils import accept_key, generate_key
 
+from multiraft.backoff import Backoff
 from multiraft.database_errors import TransactionTooLarge
 from multiraft.errors import HostClosed, HostUnreachable, ProposalTooLarge
 from multiraft.failover import CLUSTER_HEADER, name_of
@@ -25,6 +26,7 @@ from multiraft.remote import wire
 from multiraft.remote.driver import Driver, Signal, wake
 from multiraft.remote.failures import Failed, broken, foreign, refused, reported
 from multiraft.remote.frames import SUBPROTOCOL, Frames
+from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message
 from multiraft.remote.settings import Remote
 from multiraft.remote.sockets import HttpConnection, Outcome, Response, Target
 from multiraft.values import dumps, loads
@@ -47,8 +49,6 @@ QUIET_S: Final = 1.0
 POST_S_MAX: Final = 600.0
 UPGRADE_S_MAX: Final = 60.0
 
-_WRITE: Final = dumps(["write", 0, 0, 0])[:-3]
-
 
 class Request:
     id = 0
@@ -62,8 +62,9 @@ class Request:
     pool: list[HttpConnection] | None = None
     """Idle connections to use in place of the link's."""
 
-    def __init__(self, message: object, lane: int, timeout_s: float) -> None:
-        self.body, self.lane, self.timeout_s = dumps(message), lane, timeout_s
+    def __init__(self, message: Message, lane: int, timeout_s: float) -> None:
+        self.body, self.lane, self.timeout_s = dumps(message.encode()), lane, timeout_s
+        self.is_cancellable = message.is_cancellable and len(self.body) <= wire.INLINE_BYTES_MAX
 
 
 class _Lane:
@@ -86,7 +87,7 @@ class Link:
         self._on_hint = on_hint
         self.may_be_replaced: Callable[[bool], bool] = lambda _is_urgent: True
         self._target, self._remote, self._driver = Target(driver, remote.failover, host), remote, driver
-        self.hello: dict[str, Any] | None = None
+        self.hello: Hello | None = None
         self.is_retired = self._is_flushing = self._is_ticking = False
         self.closed: Failed | None = None
         self.transactions = 0
@@ -98,7 +99,7 @@ class Link:
         self._last_id = self._size = 0
         self._body_bytes_max = math.inf
         self._now = self._heard_at = self._pinged_at = 0.0
-        self._opened_at, self._upgrade_pause_s = time.monotonic(), RECONNECT_S
+        self._opened_at, self._upgrades = time.monotonic(), Backoff(RECONNECT_S, UPGRADE_S_MAX)
         self._cancel_tick: Callable[[], object] = lambda: None
         self._upgrade()
 
@@ -138,15 +139,10 @@ class Link:
             self._finish(request, None)
         elif request.lane == POLLS and request.id in self._sent:
             if request.connection is None:
-                self.start(Request(["cancel", request.id], ENDS, self._remote.attempt_s))
+                self.start(Request(Cancel(request.id), ENDS, self._remote.attempt_s))
             self._finish(request, None)
-        elif (
-            request.id in self._sent
-            and request.connection is None
-            and request.body.startswith(_WRITE)
-            and len(request.body) <= wire.INLINE_BYTES_MAX
-        ):
-            self.start(Request(["cancel", request.id], ENDS, self._remote.attempt_s))
+        elif request.is_cancellable and request.id in self._sent and request.connection is None:
+            self.start(Request(Cancel(request.id), ENDS, self._remote.attempt_s))
 
     def _flush_soon(self) -> None:
         if not self._is_flushing:
@@ -277,7 +273,7 @@ class Link:
             if self.hello is None:  # as long as the callers would wait for their own requests
                 waits = [each.timeout_s for each in self._lanes[CALLS].queue]
                 timeout_s = max([timeout_s, *waits]) - self._now
-            self._ping, self._pinged_at = Request(["hello"], ENDS, timeout_s), self._now
+            self._ping, self._pinged_at = Request(Greet(), ENDS, timeout_s), self._now
             self._send(self._ping)
             self._flush_soon()
 
@@ -288,7 +284,7 @@ class Link:
             if self.hello is None or (failure.timed_out and self._heard_at <= self._pinged_at):
                 self._broke(failure)
             return
-        hello: dict[str, Any]
+        hello: Hello
         match ping.result:
             case None if not remote.is_current and remote.failover.answered(self.host, None):
                 hello = {}
@@ -320,11 +316,11 @@ class Link:
         self._ask_for_hints(hello)
         self._flush_soon()
 
-    def _ask_for_hints(self, hello: dict[str, Any]) -> None:
+    def _ask_for_hints(self, hello: Hello) -> None:
         direct = self._remote.direct
         if self.frames is not None and "address" in hello and direct is not False and not self._wants_hints:
             self._wants_hints, mode = True, "hinted" if self.is_hinted else "always" if direct else "auto"
-            request = ["hints", mode, name_of(self.host), self._websocket.ends()]
+            request = AskForHints(mode, name_of(self.host), self._websocket.ends())
             self._send(Request(request, ENDS, self._remote.attempt_s))
 
     def _broke(self, failure: Failed) -> None:
@@ -390,8 +386,7 @@ class Link:
                 self._broke(broken(self.host, outcome))
             case _:
                 stream.close()
-                self._upgrade_at = time.monotonic() + self._upgrade_pause_s
-                self._upgrade_pause_s = min(2 * self._upgrade_pause_s, UPGRADE_S_MAX)
+                self._upgrade_at = time.monotonic() + self._upgrades.failed()
                 if self.hello is None:
                     self._send_ping()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
 from multiraft import cbor, database_errors, errors
@@ -28,7 +27,7 @@ POLL_S: Final = 5.0
 HOLD_S: Final = 25.0
 """The length of `tx-hold`. A proxy that timed it out would end the transaction."""
 HINT_ID: Final = 0
-"""In place of a request's id, for a hint: `[start, end, their leader's client address, has a replica]`."""
+"""In place of a request's id, for a `Hint`."""
 HINTED_IDLE_S: Final = 30.0
 """After this long, a host closes an idle connection that a hint has caused."""
 REPORTED: Final = (MultiraftError, TypeError, ValueError)
@@ -82,45 +81,6 @@ def _count(value: object) -> int:
     if isinstance(value, dict):
         value = [*value, *value.values()]
     return 1 + sum(map(_count, value)) if isinstance(value, (list, tuple, set, frozenset)) else 1
-
-
-def key_of(request: Any) -> bytes | None:
-    """The key whose leader serves a request best, if there is one. The request need not be valid."""
-    try:
-        method = request[0] if type(request) is list else None
-        if method in ("read", "write"):
-            stamp = request[3]
-            if type(stamp) is list and len(stamp) == 3:
-                key = stamp[2]
-            else:
-                key = request[1][0][1] if request[1] else request[2][0][0]
-        elif method == "tx":
-            key = request[3][1] if type(request[3]) is list else request[6][0][1]
-        elif method == "scan":
-            key = first_scanned(request[1], request[2], any(request[7:8]))
-        elif method in ("propose", "query", "part", "end"):
-            key = request[1]
-        else:
-            key = request[1][0][0] if method in ("wait", "propose_many") else None
-    except (LookupError, TypeError, ValueError):
-        return None
-    return key if isinstance(key, bytes) else None
-
-
-def is_stale(request: Sequence[Any]) -> bool:
-    """Whether any replica can answer a client's own request."""
-    if request[0] in ("read", "query"):
-        return request[3] is True
-    return request[0] == "scan" and request[6] is True
-
-
-def first_scanned(start: bytes, end: bytes | None, reverse: bool) -> bytes:
-    """A key that is almost certainly in the range where a scan begins."""
-    if not reverse:
-        return start
-    if end is None:
-        return max(start, b"\xff" * 16)
-    return max(start, end[:-1] + (bytes([end[-1] - 1]) + b"\xff" * 16 if end[-1] else b""))
 
 
 def result_of(reply: bytes) -> Any:

@@ -14,13 +14,15 @@ from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import HostUnreachable, MultiraftError
+from multiraft.records import Decoder
 from multiraft.remote import wire
+from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping
 from multiraft.served.hints import Guide
 
 STARTING_S: Final = 0.5
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
-UNKNOWN_REQUEST: Final = "the request has an unknown method, or an argument of the wrong type"
+COMMON: Final = (Ping, Greet, Cancel, AskForHints)
 CLIENT: Final = ContextVar[str | None]("client", default=None)
 """The IP address that the current request came from."""
 
@@ -29,6 +31,9 @@ Sessions = set[Any]
 
 
 class BaseService(ABC):
+    requests: Decoder
+    """Of its own requests, and those that are `COMMON`."""
+
     def __init__(
         self,
         node: Node,
@@ -45,23 +50,28 @@ class BaseService(ABC):
         reason = self._not_ready()
         return None if reason is None else HostUnreachable(f"the host is not ready: {reason}")
 
-    async def decode(self, body: bytes) -> tuple[Any, int]:
-        if len(body) <= wire.INLINE_BYTES_MAX:
-            return wire.decode_request(body)
-        return await trio.to_thread.run_sync(wire.decode_request, body, limiter=self._decoding)
+    def decode_now(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
+        """Return a request's record, and an estimate of its memory. Raises: TypeError."""
+        array, size = wire.decode_request(body)
+        return (decoder or self.requests).decode(array), size
 
-    def start(self, _request: Any, _waiter: Waiter, _owned: Sessions, /) -> bool:
+    async def decode(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
+        if len(body) <= wire.INLINE_BYTES_MAX:
+            return self.decode_now(body, decoder)
+        return await trio.to_thread.run_sync(self.decode_now, body, decoder, limiter=self._decoding)
+
+    def start(self, _request: Message, _waiter: Waiter, _owned: Sessions, /) -> bool:
         """Start a request that needs no task. Returns False for any other."""
         return False
 
     @abstractmethod
-    async def run(self, request: Any, owned: Sessions | None = None, /) -> Any:
+    async def run(self, request: Message, owned: Sessions | None = None, /) -> Any:
         """Return a request's result. A transaction that it begins is added to `owned`."""
 
     async def _is_ready(self) -> bool:
         return not await self._host.not_ready()
 
-    async def _hello(self) -> dict[str, object]:
+    async def _hello(self) -> Hello:
         is_ready = False
         with trio.move_on_after(STARTING_S), suppress(MultiraftError):
             is_ready = await self._is_ready()
@@ -88,19 +98,3 @@ class BaseService(ABC):
     def end_polls(self) -> None:
         for scope in self._polls:
             scope.cancel()
-
-
-def is_poll(request: object) -> bool:
-    return isinstance(request, list) and request[:1] in (["wait"], ["changes"], ["tx-hold"], ["entries"])
-
-
-def is_read(request: object) -> bool:
-    """Whether it can be run again if its reply has to wait for memory."""
-    match request:
-        case ["read" | "scan" | "keys" | "changes" | "tx-read" | "tx-scan", *_]:
-            return True
-        case ["snapshot", "calls" | "page", *_] | ["boundaries" | "query" | "part" | "entries", *_]:
-            return True
-        case ["tx", _, _, _, method, *_]:
-            return bool(method != "end")
-    return False

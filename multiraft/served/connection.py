@@ -18,8 +18,9 @@ from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
 from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, Frames
+from multiraft.remote.messages import AskForHints, Cancel, Message
 from multiraft.runtime.poller import Standby
-from multiraft.served.base import BaseService, Sessions, is_read
+from multiraft.served.base import BaseService, Sessions
 from multiraft.served.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.values import dumps
 
@@ -157,39 +158,33 @@ class Connection:
             elif len(body) > wire.INLINE_BYTES_MAX:
                 self._in_task(request, body)
             else:
-                request.message, size = wire.decode_request(body)
+                request.message, size = self._service.decode_now(body)
                 self._charge(request, size)
-                if not (
-                    self._service.start(request.message, request, self._sessions)
-                    or self._start_hints(request)
-                ):
+                if isinstance(request.message, AskForHints):  # at once, so that the next requests get hints
+                    request.resolve(self._start_hints(request.message))
+                elif not self._service.start(request.message, request, self._sessions):
                     self._in_task(request)
         except Exception as error:
             request.fail(error)
 
-    def _start_hints(self, request: _Request) -> bool:
-        """Without a task, so that the requests after it get hints."""
-        match request.message:
-            case ["hints", "auto" | "always" | "hinted" as mode, str(name), [[str(), _], [str(), _]] as seen]:
-                visit, guide = self._upgraded.visit, self._service.guide
-                sock, visits = visit.stream.socket, visit.visits
-                if mode == "hinted" and visits is not None and visits.lasting_left < len(visits):
-                    raise ProposalDropped("the host keeps its other connections for clients that dial it")
-                try:
-                    here, peer = endpoint(sock.getsockname()), endpoint(sock.getpeername())
-                except OSError as error:
-                    raise HostClosed(f"the connection has ended: {error}") from None
-                if mode != "auto" or guide.is_dialled_directly(name, seen, here, peer):
-                    # As both ends see it: the peer may be a proxy on this machine.
-                    is_near = is_one_machine(here, peer) and is_one_machine(*map(endpoint, seen))
-                    self._guided = Guided(guide, may_stay=mode == "auto", is_near=is_near)
-                if mode == "hinted":
-                    self._idle_s = min(self._idle_s, wire.HINTED_IDLE_S)
-                else:  # the client may have a hint for this very host
-                    self._add(wire.HINT_ID, dumps(EVERYTHING_HERE))
-                request.resolve(self._guided is not None)
-                return True
-        return False
+    def _start_hints(self, asked: AskForHints) -> bool:
+        visit, guide, mode = self._upgraded.visit, self._service.guide, asked.mode
+        sock, visits = visit.stream.socket, visit.visits
+        if mode == "hinted" and visits is not None and visits.lasting_left < len(visits):
+            raise ProposalDropped("the host keeps its other connections for clients that dial it")
+        try:
+            here, peer = endpoint(sock.getsockname()), endpoint(sock.getpeername())
+        except OSError as error:
+            raise HostClosed(f"the connection has ended: {error}") from None
+        if mode != "auto" or guide.is_dialled_directly(asked.dialled, asked.ends, here, peer):
+            # As both ends see it: the peer may be a proxy on this machine.
+            is_near = is_one_machine(here, peer) and is_one_machine(*map(endpoint, asked.ends))
+            self._guided = Guided(guide, may_stay=mode == "auto", is_near=is_near)
+        if mode == "hinted":
+            self._idle_s = min(self._idle_s, wire.HINTED_IDLE_S)
+        else:  # the client may have a hint for this very host
+            self._add(wire.HINT_ID, dumps(EVERYTHING_HERE.encode()))
+        return self._guided is not None
 
     def _charge(self, request: _Request, size: int) -> None:
         self._hold(size)
@@ -211,7 +206,7 @@ class Connection:
                 while reply is None:
                     await self._replies.reserve(reservation, reply_bytes)
                     reply = dumps([None, await self._result(request.message)])
-                    if not self._replies.try_reserve(reservation, len(reply)) and is_read(request.message):
+                    if not self._replies.try_reserve(reservation, len(reply)) and request.message.is_read:
                         reply_bytes, reply = len(reply), None
         except Exception as error:
             if not isinstance(error, wire.REPORTED):
@@ -221,15 +216,14 @@ class Connection:
             self._memory.running.release(running)
             self.reply(request, reply, reservation)
 
-    async def _result(self, message: Any) -> Any:
-        match message:
-            case ["cancel", int(id_)]:
-                if (request := self._requests.get(id_)) is not None:
-                    request.listening = False
-                    if request.scope is not None:
-                        request.scope.cancel()
-                return None
-        return await self._service.run(message, self._sessions)
+    async def _result(self, message: Message) -> Any:
+        if not isinstance(message, Cancel):
+            return await self._service.run(message, self._sessions)
+        if (request := self._requests.get(message.id)) is not None:
+            request.listening = False
+            if request.scope is not None:
+                request.scope.cancel()
+        return None
 
     # --- replies ----------------------------------------------------------------------------------
 
@@ -239,7 +233,7 @@ class Connection:
         if (
             self._scope.cancel_called
             or self._replies.try_reserve(reservation, len(reply))
-            or not is_read(request.message)
+            or not request.message.is_read
         ):
             self.reply(request, reply, reservation)
             return
@@ -259,7 +253,7 @@ class Connection:
                 self._replies.release(reservation)
             return
         if self._guided is not None and (hint := self._guided.after(request.message)) is not None:
-            self._add(wire.HINT_ID, dumps(hint))
+            self._add(wire.HINT_ID, dumps(hint.encode()))
         self._add(request.id, reply, reservation)
 
     def _add(self, id_: int, reply: bytes, reservation: Reservation | None = None) -> None:
@@ -322,7 +316,8 @@ class Connection:
 class _Request:
     """A `Waiter`."""
 
-    message: Any = None
+    message = Message()
+    """Until it is decoded, one that asks for nothing."""
     size = 0
     listening = True
     scope: trio.CancelScope | None = None

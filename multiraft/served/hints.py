@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -18,8 +18,8 @@ from multiraft.config import normalize_address
 from multiraft.errors import MultiraftError
 from multiraft.failover import is_numeric, split
 from multiraft.groups.later import Later
-from multiraft.remote import wire
 from multiraft.remote.driver import Job
+from multiraft.remote.messages import Hint, Message
 from multiraft.types import GroupId
 
 ADDRESS: Final = "ranges-client-address"
@@ -30,7 +30,7 @@ HOSTS_MAX: Final = 4096
 LOOK_S: Final = 0.5
 """A connection gets the same hint at most once in this time."""
 TOLD_MAX: Final = 4096
-EVERYTHING_HERE: Final = (b"", None, None)
+EVERYTHING_HERE: Final = Hint(b"", None, None)
 
 Endpoint = tuple[str, int]
 
@@ -77,7 +77,7 @@ class Guide:
             name = self.host.address.rpartition(":")[0]
         return f"{name}:{port if config.http_advertise and port != '0' else split(bound)[1]}"
 
-    def is_dialled_directly(self, name: str, seen: list[Any], here: Endpoint, peer: Endpoint) -> bool:
+    def is_dialled_directly(self, name: str, seen: Sequence[Any], here: Endpoint, peer: Endpoint) -> bool:
         """Whether a client has dialled this host's own address, rather than a proxy's or a translated one.
 
         Args:
@@ -146,10 +146,10 @@ class Guided:
         self._told: dict[GroupId, object] = {}
         self._looks = -1
 
-    def after(self, request: Any) -> tuple[object, ...] | None:
+    def after(self, request: Message) -> Hint | None:
         """The hint to send with a request's reply. By then, a host that forwarded it knows the leader."""
         guide, router = self._guide, self._router
-        if (key := wire.key_of(request)) is None:
+        if (key := request.routing_key()) is None:
             return None
         guide.calls[self._may_stay] += 1
         stays = self._may_stay and guide.sole.keeps_clients
@@ -162,7 +162,7 @@ class Guided:
         group, start, end = router.ranges.find(key)
         if not group:
             return None
-        if request[0] == "write" or (request[0] == "tx" and request[4:6] == ["end", "commit"]):
+        if request.is_write:
             router.guided[group] = router.guided.get(group, 0) + 1
         if (leader := router.leader_of(group)) == self._address:
             return None
@@ -172,4 +172,4 @@ class Guided:
         if self._told.get(group) == hint:
             return None
         self._told[group] = hint
-        return hint
+        return Hint(*hint)

@@ -15,7 +15,8 @@ from multiraft.errors import ProposalDropped
 from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, is_same_cluster
 from multiraft.remote import wire
 from multiraft.remote.frames import SUBPROTOCOL
-from multiraft.served.base import CLIENT, BaseService, is_poll, is_read
+from multiraft.remote.messages import Message
+from multiraft.served.base import CLIENT, BaseService
 from multiraft.served.connection import Connection
 from multiraft.values import dumps
 
@@ -24,7 +25,7 @@ def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[
     """Serve POSTs and WebSockets at `path`."""
     app.body_limits[path], connections = service.request_bytes, set[Connection]()
 
-    async def run(message: object) -> Response:
+    async def run(message: Message) -> Response:
         return _reply(dumps([None, await service.run(message)]))
 
     async def handle() -> Response:
@@ -38,10 +39,10 @@ def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[
         body = await request.get_data(cache=True, as_text=False, parse_form_data=False)
         try:
             message, size = await service.decode(body)
-            if is_poll(message) and not app.try_stay():
+            if message.is_poll and not app.try_stay():
                 return _reply(wire.encode_error(ProposalDropped(TOO_MANY_STREAMS)))
             with app.memory.holding(size):
-                if is_read(message):
+                if message.is_read:
                     return await app.bounded(partial(run, message))
                 return await run(message)
         except wire.REPORTED as error:

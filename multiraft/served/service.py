@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from math import inf
 from typing import Any, Final
@@ -13,20 +13,32 @@ from quart import Response
 
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import Node
-from multiraft.cluster.model.arguments import check_bytes, check_range
+from multiraft.cluster.model.arguments import check_range
+from multiraft.cluster.requests import (
+    CreateRange,
+    DropRange,
+    Entries,
+    FindEnd,
+    Located,
+    Propose,
+    ProposeMany,
+    Query,
+    QueryPart,
+)
 from multiraft.cluster.routing.parts import ask_range, probable_end
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
 from multiraft.host.unexpected import contained
 from multiraft.logs import get_logger
+from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
 from multiraft.remote.driver import Job
-from multiraft.served.base import CLIENT, UNKNOWN_REQUEST, WAIT_BYTES, BaseService
+from multiraft.remote.messages import Greet, Message, Ping
+from multiraft.served.base import CLIENT, COMMON, WAIT_BYTES, BaseService
 from multiraft.served.connection import TASK_BYTES
 from multiraft.served.hints import Guide
 from multiraft.served.routes import add_routes, refuse_other_clusters
 
-PAIRS_MAX: Final = 4096
 LOGGED_KEY_BYTES: Final = 200
 
 log = get_logger("multiraft")
@@ -55,7 +67,11 @@ async def serving_cluster(
 
 
 class ClusterService(BaseService):
-    async def run(self, request: Any, _owned: object = None, /) -> Any:
+    requests = Decoder(
+        *COMMON, Propose, ProposeMany, Query, QueryPart, FindEnd, Entries, CreateRange, DropRange
+    )
+
+    async def run(self, request: Message, _owned: object = None, /) -> Any:
         try:
             return await self._run(request)
         except TypeError:
@@ -68,41 +84,40 @@ class ClusterService(BaseService):
         except Exception as error:  # of `query` or `check_proposal`, as it would come from another host
             raise MultiraftError(f"{type(error).__name__}: {error}") from None
 
-    async def _run(self, request: Any) -> Any:
+    async def _run(self, request: Message) -> Any:
         cluster = self._node.cluster
         match request:
-            case ["propose", bytes(key), data, idempotency_key]:
+            case Propose(key, data, idempotency_key):
                 return self._located(key, await cluster.propose(key, data, idempotency_key=idempotency_key))
-            case ["query", bytes(key), asked, bool(stale)]:
+            case Query(key, asked, stale):
                 return self._located(key, await cluster.query(key, asked, stale=stale))
-            case ["propose_many", list(pairs)] if 0 < len(pairs) <= PAIRS_MAX:
+            case ProposeMany(pairs):
                 results = await self._propose_many(pairs)
                 return self._located(pairs[0][0], results)
-            case ["part", bytes(key), asked]:
+            case QueryPart(key, asked):
                 return self._located(key, await ask_range(cluster.router, key, asked))
-            case ["end", bytes(key)]:
+            case FindEnd(key):
                 return await probable_end(cluster.router, key)
-            case ["entries", bytes(key), int(after), int() | None as group] if 0 < after < 1 << 63:
+            case Entries(key, after, group):
                 with self.memory.holding(WAIT_BYTES), self._poll(inf):
                     return await cluster.tailing.poll(key, after, group)
                 raise HostClosed("the host is closing")
-            case ["create_range", start, end]:
+            case CreateRange(start, end):
                 check_range(start, end)
                 log.info(
                     "client call", call="create_range", start=_shown(start), end=_shown(end), by=CLIENT.get()
                 )
                 return await cluster.create_range(start, end)
-            case ["drop_range", start, bool(force)]:
-                check_bytes(start)
+            case DropRange(start, force):
                 log.info("client call", call="drop_range", start=_shown(start), force=force, by=CLIENT.get())
                 return await cluster.drop_range(start, force=force)
-            case ["hello"]:
+            case Greet():
                 return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
-            case ["ping"]:
+            case Ping():
                 return None
         raise TypeError(UNKNOWN_REQUEST)
 
-    async def _propose_many(self, pairs: list[Any]) -> list[Any]:
+    async def _propose_many(self, pairs: Sequence[Any]) -> list[Any]:
         with self.memory.holding(TASK_BYTES * len(pairs)):
             try:
                 return await self._node.cluster.propose_many(pairs)
@@ -110,14 +125,10 @@ class ClusterService(BaseService):
                 raise _final(error) from None
 
     def _located(self, key: bytes, result: object) -> list[object]:
-        """With the key's range and its leader, if they are known."""
         cluster = self._node.cluster
-        row = cluster.router.find(key)
-        return (
-            [result]
-            if row is None
-            else [result, row.key_range.start, row.key_range.end, cluster.leader_of(key)]
-        )
+        if (row := cluster.router.find(key)) is None:
+            return Located(result).encode()
+        return Located(result, row.key_range.start, row.key_range.end, cluster.leader_of(key)).encode()
 
 
 def _shown(key: bytes | None) -> str | None:

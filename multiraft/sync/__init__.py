@@ -37,6 +37,7 @@ from multiraft.ranges.everyday.lease import CLEANUP_S
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.client import RemoteBackend, connected
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
+from multiraft.remote.messages import Ping
 from multiraft.remote.settings import Remote, configure
 
 if TYPE_CHECKING:
@@ -307,7 +308,7 @@ _Connected._classes = {
 @contextmanager
 def _connected(remote: Remote) -> Iterator[Database]:
     with closing(BlockingDirect(remote, DatabaseHosts)) as direct:
-        direct.run(direct.hosts().repeat, ["ping"])
+        direct.run(direct.hosts().repeat, Ping())
         yield _ConnectedDatabase(direct, ranges.Database(RemoteBackend(direct.remote, direct.hosts)))
 
 
@@ -326,7 +327,7 @@ def _direct_cluster(settings: Callable[P, Remote]) -> Callable[P, AbstractContex
     @wraps(cluster.connect_cluster, assigned=("__name__", "__qualname__", "__doc__"))
     def connect(*args: P.args, **options: P.kwargs) -> Iterator[ClusterClient]:
         with closing(BlockingDirect(for_cluster(settings(*args, **options)), cluster_hosts)) as direct:
-            direct.run(direct.hosts().repeat, ["ping"])
+            direct.run(direct.hosts().repeat, Ping())
             yield ClusterClient(direct, cluster.ClusterClient(direct.hosts))
 
     return connect

@@ -7,6 +7,7 @@ from multiraft.groups.later import Later
 from multiraft.ranges import Database
 from multiraft.ranges.remote.client.client import RemoteBackend
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
+from multiraft.ranges.remote.requests import Tx
 from multiraft.ranges.remote.server.service import Service
 from multiraft.remote import wire
 from multiraft.remote.driver import TrioDriver, wake
@@ -45,9 +46,10 @@ class Link:
         return result
 
     async def _serve(self, body):
-        service, message, later = self._service, wire.decode_request(body)[0], Later()
+        service, later = self._service, Later()
         try:
-            is_started = self.frames and service.submit_step(message, later, self._owned)
+            message, _ = service.decode_now(body)
+            is_started = self.frames and type(message) is Tx and service.start(message, later, self._owned)
             return dumps([None, await (later if is_started else service.run(message))])
         except wire.REPORTED as error:
             return wire.encode_error(error)

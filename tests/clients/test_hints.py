@@ -15,7 +15,9 @@ from multiraft.kv.config import HttpAccess, members_of
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import connect
 from multiraft.ranges.remote.client.client import connected
-from multiraft.remote import hints, wire
+from multiraft.ranges.remote.server.service import Service
+from multiraft.remote import hints
+from multiraft.remote.messages import AskForHints
 from multiraft.remote.settings import configure
 from multiraft.served import connection
 from multiraft.served.hints import Guide
@@ -69,15 +71,22 @@ def test_keys_that_wait_for_a_recheck_are_bounded(monkeypatch):
 
 
 def test_any_request_has_a_key_or_none():
+    def key_of(array):
+        try:
+            request = Service.requests.decode(array)
+        except TypeError:
+            return None
+        return request.routing_key()
+
     for request in (
         ["write", [[".put", b"a", b""]], [[b"a", 0]], [b"", 1, b"a"]],
-        ["tx", "host", b"", b"", "end", "commit", [[".put", b"a", b""]]],
+        ["tx", "host", b"", b"", "end", "commit", [[".put", b"a", b""]], None, None],
         ["scan", b"a", b"a\0", 1, 1, None, False, True],
         ["wait", [[b"a", 0]]],
     ):
-        assert wire.key_of(request) == b"a"
-        assert all(isinstance(wire.key_of(each), bytes | None) for each in mutations(request))
-    assert wire.key_of({0: "tx", 3: [None, b"a"]}) is None
+        assert key_of(request) == b"a"
+        assert all(isinstance(key_of(each), bytes | None) for each in mutations(request))
+    assert key_of({0: "tx", 3: [None, b"a"]}) is None
 
 
 @pytest.mark.parametrize("wrong", ["host", "0.0.0.0:1", "[::]:1", "::1:1", "10.0.0.256:1", 1])
@@ -185,7 +194,7 @@ async def test_a_proxy_on_the_hosts_machine_does_not_make_a_client_local(tmp_pat
     async with server(tmp_path) as (address, _, _), connect([address]) as db:
         for ends, expected in ((["10.0.0.1", "10.1.0.1"], False), (["10.0.0.1"] * 2, True)):
             with patch.object(connection, "Guided", wraps=connection.Guided) as guided:
-                await db._backend._hosts().repeat(["hints", "always", address, [[ip, 1] for ip in ends]])
+                await db._backend._hosts().repeat(AskForHints("always", address, [[ip, 1] for ip in ends]))
             assert guided.call_args.kwargs["is_near"] is expected
 
 

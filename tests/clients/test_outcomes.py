@@ -16,6 +16,7 @@ from multiraft.groups.later import Later
 from multiraft.ranges import Abort, AccessDenied, Conflict, FunctionFailed, UnknownFunction, function
 from multiraft.ranges.model.commands import Forget
 from multiraft.ranges.model.limits import TIME_MAX
+from multiraft.ranges.remote.requests import Attempt
 from multiraft.ranges.remote.server import coordination
 from multiraft.ranges.remote.server.once import Once
 from multiraft.ranges.transactions import coordinator
@@ -23,6 +24,7 @@ from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.remote import wire
 from multiraft.remote.failures import Failed, refused
 from multiraft.remote.hosts import Retry
+from multiraft.remote.messages import Ping
 from multiraft.stamps import Stamps
 from tests.clients.network import Network
 from tests.clients.test_forms import DROPPED, UNKNOWN, start
@@ -132,7 +134,7 @@ async def test_a_keyed_write_that_gives_up_after_a_refusal_has_barred_its_copy(f
         return DROPPED if len(sent) == 1 else await send()
 
     async def run(request):
-        if request[0] == "attempt":
+        if type(request) is Attempt:
             raise AccessDenied("injected")
         return await real(request)
 
@@ -149,10 +151,11 @@ async def test_a_keyed_write_that_gives_up_after_a_refusal_has_barred_its_copy(f
 async def test_a_failure_is_in_doubt_if_its_host_closes_before_it_can_bar_the_write(fleet, monkeypatch):
     _, own, link = await start(fleet, "websocket")
     requests = []
-    monkeypatch.setattr(link._service, "submit_step", lambda request, *_: requests.append(request))
+    run = link._service.run
+    monkeypatch.setattr(link._service, "run", lambda request: requests.append(request) or run(request))
     assert type(await outcome_of(link.db.call(add, b"a", -1))) is Abort
-    *request, (slot, time_us) = requests[0]
-    link._service.submit([*request, [slot, time_us + 1]], later := Later())
+    requests[0].name[1] += 1
+    link._service.start(requests[0], later := Later(), set())
     with monkeypatch.context() as patch:
         patch.setattr(own._local.tasks, "closed", True)
         assert isinstance(await outcome_of(later), OutcomeUnknown)
@@ -308,7 +311,7 @@ async def test_a_refused_request_is_in_doubt_while_another_host_has_a_copy(fleet
     network.held, network.refusals[first] = {first: [], second: []}, 403
     fleet.world.after(0.2, partial(network.release, first))
     with pytest.raises(Failed) as caught:
-        await links.send(["ping"], Retry(links, hedge_s=0.05))
+        await links.send(Ping(), Retry(links, hedge_s=0.05))
     assert caught.value.is_unknown
 
 

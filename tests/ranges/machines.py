@@ -8,9 +8,11 @@ import cbor2
 from multiraft.kv.types import FUNCTIONS
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
+from multiraft.ranges.model.calls import ReadBody
 from multiraft.ranges.model.functions import by_name
 from multiraft.ranges.reads import listing, scans
-from multiraft.ranges.requests.replica import read_now
+from multiraft.ranges.requests.modes import STALE
+from multiraft.ranges.requests.replica import NO_TIME, read_now
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.rows import KEY_AT, NUMBER
 from multiraft.ranges.state.shared import open_directory
@@ -59,7 +61,7 @@ def encode_sweep(now, *keys):
 
 
 def ask(machine, *call):
-    return read_now(machine, ([call], (), None), 0)[0]
+    return read_now(machine, ReadBody([call], (), None), NO_TIME, STALE)[0]
 
 
 def scan(machine, start=b"", end=None, limit=1 << 30, max_bytes=1 << 30):

@@ -11,6 +11,7 @@ import trio
 from multiraft.errors import OutcomeUnknown
 from multiraft.groups.later import Later
 from multiraft.ranges.model.functions import PUT
+from multiraft.ranges.remote.requests import Begin, CancelStep, EndStep, Tx
 from multiraft.ranges.transactions.contention import Contention
 from multiraft.ranges.transactions.latch_server import ACQUIRE, RELEASE
 from multiraft.ranges.transactions.latch_table import Claim, LatchTable
@@ -280,9 +281,9 @@ async def test_a_cancel_does_not_overtake_a_commit_without_reads(fleet):
     (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
     await host.server.put(b"a", b"0")
     service, ended = Link(host, websocket=True)._service, Later()
-    step = ["tx", host.address, b"name", [b"key", b"a", b""]]
-    assert service.submit_step([*step, "end", "commit", [[PUT, b"a", b"1"]], None, None], ended, set())
-    await service.run([*step, "cancel"])
+    step = partial(Tx, host.address, b"name", Begin(b"key", b"a", b""))
+    assert service.start(step(EndStep("commit", [[PUT, b"a", b"1"]], None, None)), ended, set())
+    await service.run(step(CancelStep()))
     with pytest.raises(OutcomeUnknown):
         await ended
     assert await host.server.get(b"a") == b"0"

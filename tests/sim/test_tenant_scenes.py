@@ -73,7 +73,7 @@ def play(monkeypatch):
 def lose_next_reply(scene, monkeypatch, method, meanwhile):
     async def run(service, request):
         result = await real(service, request)
-        if request[0] == method:
+        if request.method == method:
             monkeypatch.setattr(ClusterService, "_run", real)
             await meanwhile()
             scene.served._cut(scene.client._hosts())

@@ -11,11 +11,12 @@ Between hosts, also `PIN round, pause_s, timeout_s` and `RESUME round`; READ has
 
 Snapshots use the same requests between hosts, under `SNAPSHOT_CALL`. Their PIN adds the span to pin and the
 span to pause. `MOMENT round, time, now, span` asks whether a round's pins are also the state at that time;
-hosts before 0.4 answer null. docs/client-protocol.md has the requests of their reading side.
+hosts before 0.4 answer null.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import cbor2
@@ -23,6 +24,7 @@ import cbor2
 from multiraft import cbor
 from multiraft.database_errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.errors import HostUnreachable, NoLeader, OutcomeUnknown
+from multiraft.records import Record
 
 CALL: Final = "ranges-backup"
 CUT, PIN, RESUME, READ, RENEW, RELEASE = "cut", "pin", "resume", "read", "renew", "release"
@@ -34,6 +36,42 @@ LEASE_S: Final = 60.0
 PAUSE_S_MAX: Final = 30.0
 ITEMS_MAX: Final = 1 << 24
 _ERRORS: Final = (UpgradeInProgress, TooManySnapshots, Conflict, NoLeader, HostUnreachable, OutcomeUnknown)
+
+
+class Cut(Record, method=CUT):
+    start: bytes
+    end: bytes | None
+    pause_s: Any
+
+
+class PinRead(Record):
+    id: bytes
+    round: int
+    address: str
+    group: int
+
+
+class ReadCalls(PinRead, method=CALLS):
+    calls: Sequence[Any]
+
+
+class ReadPage(PinRead, method=PAGE):
+    start: bytes
+    end: bytes | None
+    limit: int
+    reverse: bool
+
+
+class Renew(Record, method=RENEW):
+    id: bytes
+    addresses: list[str]
+
+
+class Release(Renew, method=RELEASE): ...
+
+
+SnapshotRequest = Cut | ReadCalls | ReadPage | Renew | Release
+"""What the reading side of a snapshot asks of its host."""
 
 
 def check_pause(pause_s: float) -> None:

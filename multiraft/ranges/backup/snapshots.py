@@ -20,12 +20,15 @@ from multiraft.ranges.backup.cut import ROUND_S, Cuts
 from multiraft.ranges.backup.pins import Pinned, Pinning
 from multiraft.ranges.backup.protocol import (
     CALLS,
-    CUT,
     MOMENT,
     PAGE,
     RELEASE,
-    RENEW,
     SNAPSHOT_CALL,
+    Cut,
+    PinRead,
+    ReadCalls,
+    ReadPage,
+    SnapshotRequest,
     check_pause,
 )
 from multiraft.ranges.machine.execution import run_calls
@@ -43,6 +46,7 @@ from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.reads.scans import page_of
 from multiraft.ranges.requests.replica import NotHere, Replicas, machine_of
 from multiraft.ranges.requests.tasks import Tasks, gather
+from multiraft.records import UNKNOWN_REQUEST
 from multiraft.types import GroupId, KeyRange
 from multiraft.values import dumps, loads
 
@@ -175,31 +179,27 @@ def _run(pin: _Range, calls: Sequence[Call], runner: Runner | None) -> list[obje
 
 
 class Snapshots(Cuts):
-    """Serves the reading side. Of a client's request, the caller has checked only the calls."""
+    """Serves the reading side. Of a client's request, the caller has checked the types and the calls."""
 
     def __init__(self, router: Router, tasks: Tasks, new_id: Callable[[], bytes]) -> None:
         super().__init__(router, tasks, SNAPSHOT_CALL)
         self._new_id, self._opening = new_id, 0
 
-    async def serve(self, request: Sequence[Any]) -> Any:
+    async def serve(self, request: SnapshotRequest) -> Any:
         self._tasks.check_open()
         match request:
-            case [method, bytes(start), None | bytes() as end, pause_s] if method == CUT:
+            case Cut(start, end, pause_s):
                 check_pause(pause_s)
-                if end is None or check_span(start, end) < end:
-                    return await self._open((start or FIRST_KEY, end), pause_s)
-            case [method, bytes(id_), list(addresses)] if method in (RENEW, RELEASE):
-                known = [each for each in self._addresses() if each in addresses]
-                await gather(partial(self._confirm, cbor2.dumps([method, id_[:16]])), known)
-                return None
-            case [method, bytes(id_), int(round_), str(address), int(group), *rest]:
-                read = partial(self._read, address, method, id_[:16], round_, group)
-                match rest:
-                    case [list(calls)] if method == CALLS:
-                        return await read(calls[:PAGE_ITEMS])
-                    case [bytes(start), None | bytes() as end, int(limit), bool(reverse)] if method == PAGE:
-                        return await read(start, end, min(limit, PAGE_ITEMS), reverse)
-        raise TypeError("a snapshot's request has an unknown method, or a wrong argument")
+                if end is not None and check_span(start, end) >= end:
+                    raise TypeError(UNKNOWN_REQUEST)
+                return await self._open((start or FIRST_KEY, end), pause_s)
+            case ReadCalls(calls=calls):
+                return await self._read(request, calls[:PAGE_ITEMS])
+            case ReadPage(start=start, end=end, limit=limit, reverse=reverse):
+                return await self._read(request, start, end, min(limit, PAGE_ITEMS), reverse)
+        known = [each for each in self._addresses() if each in request.addresses]
+        await gather(partial(self._confirm, cbor2.dumps([request.method, request.id[:16]])), known)
+        return None
 
     async def _open(self, span: Span, pause_s: float) -> list[Any]:
         if self._opening >= SNAPSHOTS_MAX:
@@ -218,12 +218,12 @@ class Snapshots(Cuts):
         with trio.move_on_after(ROUND_S / 2), suppress(MultiraftError):
             await self._host.call(address, SNAPSHOT_CALL, request)
 
-    async def _read(
-        self, address: str, method: str, id_: bytes, round_: int, group: GroupId, *rest: object
-    ) -> Any:
+    async def _read(self, read: PinRead, *rest: object) -> Any:
+        address, group = read.address, read.group
         if not self._is_known(address):
             raise SnapshotLost(f"the snapshot's host {address!r:.100} is not in this cluster")
-        request, deadline = dumps([method, id_, round_, group, *rest]), trio.current_time() + UNREACHABLE_S
+        request = dumps([read.method, read.id[:16], read.round, group, *rest])
+        deadline = trio.current_time() + UNREACHABLE_S
         while True:
             try:
                 answer = loads(await self._host.call(address, READ_CALL, request))

@@ -7,14 +7,22 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from multiraft.ranges.backend import Backend
-from multiraft.ranges.backup.protocol import CALLS, CUT, LEASE_S, PAGE, RELEASE, RENEW, check_pause
+from multiraft.ranges.backup.protocol import (
+    LEASE_S,
+    Cut,
+    ReadCalls,
+    ReadPage,
+    Release,
+    Renew,
+    check_pause,
+)
 from multiraft.ranges.everyday.lease import Lease
 from multiraft.ranges.everyday.scan import Scan
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_key, checked_keys
-from multiraft.ranges.model.pages import Page, check_span
+from multiraft.ranges.model.pages import Page, check_span, decode_page
 from multiraft.ranges.model.spans import lower, within
 
 R = TypeVar("R")
@@ -51,7 +59,7 @@ class Snapshot(Lease):
             by_pin.setdefault(self._pin_of(key), []).append(key)
         for pin, left in by_pin.items():
             while left:  # a reply stops at the size of a page
-                values = await self._ask(CALLS, pin, [(GET, key) for key in left[:GETS_MAX]])
+                values = await self._ask(ReadCalls, pin, [(GET, key) for key in left[:GETS_MAX]])
                 found.update(zip(left, values, strict=False))
                 del left[: len(values)]
         return [found[key] for key in keys]
@@ -77,8 +85,7 @@ class Snapshot(Lease):
             pin = self._pin_of(start)
             if reverse:
                 pin = (len(self._starts) if end is None else bisect_left(self._starts, end)) - 1
-            items, *rest = await self._ask(PAGE, pin, start, end, count, bool(reverse))
-            return Page([*map(tuple, items)], *rest)
+            return decode_page(await self._ask(ReadPage, pin, start, end, count, bool(reverse)))
 
         return Scan(read, start, end, reverse, limit)
 
@@ -92,10 +99,10 @@ class Snapshot(Lease):
         return bisect_right(self._starts, key) - 1
 
     async def _call(self, call: Call) -> Any:
-        return (await self._ask(CALLS, self._pin_of(call[1]), [call]))[0]
+        return (await self._ask(ReadCalls, self._pin_of(call[1]), [call]))[0]
 
-    async def _ask(self, method: str, pin: int, *arguments: object) -> Any:
-        return await self._backend.snapshot([method, self._id, self._round, *self._places[pin], *arguments])
+    async def _ask(self, kind: type[ReadCalls | ReadPage], pin: int, *arguments: Any) -> Any:
+        return await self._backend.snapshot(kind(self._id, self._round, *self._places[pin], *arguments))
 
     async def _wait(self) -> None:
         await self._backend.require_current("snapshot()")
@@ -104,18 +111,18 @@ class Snapshot(Lease):
         if self._end is None or self._start < self._end:
             pins: Sequence[Any]
             self._id, self._round, pins = await self._backend.snapshot(
-                [CUT, self._start, self._end, self._pause_s]
+                Cut(self._start, self._end, self._pause_s)
             )
             self._starts = [start for start, _, _ in pins]
             self._places = [(address, group) for _, address, group in pins]
         return True
 
-    async def _tell(self, method: str) -> None:
-        await self._backend.snapshot([method, self._id, sorted({address for address, _ in self._places})])
+    async def _tell(self, kind: type[Renew]) -> None:
+        await self._backend.snapshot(kind(self._id, sorted({address for address, _ in self._places})))
 
     async def _renew(self) -> bool:
-        await self._tell(RENEW)
+        await self._tell(Renew)
         return True
 
     async def _release(self) -> None:
-        await self._tell(RELEASE)
+        await self._tell(Release)

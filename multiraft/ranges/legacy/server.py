@@ -13,14 +13,16 @@ from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.errors import GroupMerged, MultiraftError, OutcomeUnknown, ProposalTooLarge, StorageFull
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
+from multiraft.ranges.model.calls import ReadBody, first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import MOVED, Rejected, error_of
 from multiraft.ranges.reads import listing
-from multiraft.ranges.reads.scans import serve_page
+from multiraft.ranges.reads.scans import PageRequest, page_here
 from multiraft.ranges.requests import legacy as client
-from multiraft.ranges.requests.replica import YOUNGEST, NotHere, reachable
+from multiraft.ranges.requests.modes import STALE, WAITING
+from multiraft.ranges.requests.replica import NotHere, reachable
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import STRING
 
@@ -66,7 +68,8 @@ async def _write(group: Group, commands: Sequence[bytes]) -> bytes:
 
 async def _read_here(sender: Sender, group: Group, calls: Sequence[Call], *, stale: bool) -> Any:
     try:
-        found = await sender.replicas.read(group, calls[0][1], (calls, (), None), YOUNGEST, stale=stale)
+        body = ReadBody(calls, (), None)
+        found = await sender.replicas.read(group, first_key(calls), body, STALE if stale else WAITING)
     except Rejected as rejected:
         raise (NotHere if rejected.code == MOVED else error_of(*rejected.outcome)) from None
     return values.loads(found)
@@ -94,9 +97,8 @@ async def _scan(
     sender: Sender, group: Group, start: bytes, end: bytes | None, limit: int, room: int, _: int, stale: bool
 ) -> bytes:
     try:
-        items, following, _ = await serve_page(
-            sender.replicas, group, start or FIRST_KEY, end, limit, room, STRING, stale, YOUNGEST
-        )
+        request = PageRequest(start or FIRST_KEY, end, limit, room, STRING, stale, b"")
+        items, following, _ = await page_here(sender.replicas, group, request, STALE if stale else WAITING)
     except (*ELSEWHERE, Rejected):
         return dumps(None)
     return dumps([items, following == end] if items or following == end else None)

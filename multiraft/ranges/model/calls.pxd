@@ -1,1 +1,9 @@
-cpdef check_key_count(count)
+import cython
+
+@cython.final
+cdef class ReadBody:
+    cdef public object calls, checks, token
+
+    cpdef encode(self)
+
+cpdef first_key(calls)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 import attrs
@@ -14,6 +15,7 @@ from multiraft.ranges.model.functions import AnyFunction, Function
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX, check_key
 from multiraft.ranges.model.spans import lower
+from multiraft.ranges.model.tokens import Token
 from multiraft.values import SCALARS, copied
 
 OVERHEAD_BYTES: Final = 16
@@ -64,6 +66,30 @@ class SeenSpan:
 
 
 Read = Seen | SeenSpan
+
+
+@dataclass
+class ReadBody:
+    """Read-only calls for a replica, which runs them if the checks hold. The counterpart of `Body`."""
+
+    calls: Sequence[Call]
+    checks: Sequence[Check]
+    token: Token | None
+    """An idempotency key that must be unused."""
+
+    def encode(self) -> Sequence[Any]:
+        return self.calls, self.checks, self.token and [*self.token]
+
+
+def decode_read(fields: Sequence[Any]) -> ReadBody:
+    calls, checks, token = fields
+    return ReadBody(calls, checks, token and Token(*token))
+
+
+def first_key(calls: Sequence[Call]) -> bytes:
+    """Usually the anchor of a request: its range keeps the outcome."""
+    key: bytes = calls[0][1]
+    return key
 
 
 def check_key_count(count: int) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
 
 from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import FIRST_KEY, check_bytes
@@ -19,6 +20,11 @@ class Page(NamedTuple):
     end: bytes | None
     """Where the next page starts; None after the last key. In a reverse scan, where the next page ends."""
     mark: int
+
+
+def decode_page(fields: Sequence[Any]) -> Page:
+    items, end, mark = fields
+    return Page([*map(tuple, items)], end, mark)
 
 
 def checked_span(start: bytes, end: bytes | None, limit: int | None = None) -> Span:

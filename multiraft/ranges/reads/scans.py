@@ -13,16 +13,34 @@ from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import FIRST_KEY, key_before
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import SLOW, Rejected
-from multiraft.ranges.model.pages import PAGE_BYTES, Page
+from multiraft.ranges.model.pages import PAGE_BYTES, Page, decode_page
 from multiraft.ranges.model.spans import lower
+from multiraft.ranges.requests.modes import Mode, mode_of
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import KEY_AT, Head
+from multiraft.records import Record
 
 SCAN: Final = "ranges-scan"
 UNSENT_SHARE: Final = 16
 """A value that is read but not sent counts for this fraction of its size."""
+
+
+class PageRequest(Record):
+    start: bytes
+    end: bytes | None
+    limit: int
+    max_bytes: int
+    tag: int | None
+    stale: bool
+    age: bytes
+    reverse: bool = False
+    values: bool = True
+
+    def key(self) -> bytes:
+        """One in the range that has the page."""
+        return key_before(self.end) if self.reverse else self.start
 
 
 async def read_page(
@@ -38,46 +56,37 @@ async def read_page(
     reverse: bool = False,
     values: bool = True,
 ) -> Page:
-    key, options = key_before(end) if reverse else start, [reverse, values] if reverse or not values else []
-    if options:
+    request = PageRequest(start, end, limit, max_bytes, tag, stale, b"", reverse, values)
+    if reverse or not values:
         await sender.peers.require_current("a reverse scan" if reverse else "a scan of keys")
-    if key < start:
+    if (key := request.key()) < start:
         return Page([], start, 0)
     if sender.peers.older if stale else not await sender.peers.is_upgraded():
         return Page(*await sender.legacy.page(start, end, limit, max_bytes, stale=stale), 0)
-    queued, retry = b"", Retry()
+    retry = Retry()
     while True:
-        arguments = [start, end, limit, max_bytes, tag, stale, queued, *options]
-        answer = await sender.router.at_key(key, SCAN, arguments, again=True, stale=stale)
+        answer = await sender.router.at_key(key, SCAN, request.encode(), again=True, stale=stale)
         if len(answer) > 1:
-            return Page([*map(tuple, answer[0])], *answer[1:])
+            return decode_page(answer)
         sender.proposer.check_retry(retry, start, *answer[0])
-        queued = age or sender.proposer.new_id()
+        request.age = age or sender.proposer.new_id()
 
 
-async def serve_page(
-    replicas: Replicas,
-    group: Group,
-    start: bytes,
-    end: bytes | None,
-    limit: int,
-    max_bytes: int,
-    tag: int | None,
-    stale: bool,
-    age: bytes,
-    reverse: bool = False,
-    values: bool = True,
-) -> list[Any]:
-    async def read(machine: RangeMachine, now: int) -> list[Any]:
+async def serve_page(replicas: Replicas, group: Group, *arguments: Any) -> list[Any]:
+    request = PageRequest(*arguments)
+    return [*await page_here(replicas, group, request, mode_of(request.age, request.stale))]
+
+
+async def page_here(replicas: Replicas, group: Group, request: PageRequest, mode: Mode) -> Page:
+    async def read(machine: RangeMachine, now: int) -> Page:
         span = replicas.span(group)
-        first, last = max(start, span.start), lower(end, span.end)
-        job = partial(
-            page_of, machine.keys.pinned(), first, last, limit, max_bytes, tag, now, reverse, values
-        )
-        return [*await replicas.tasks.in_thread(job, group.id)]
+        first, last = max(request.start, span.start), lower(request.end, span.end)
+        job = partial(page_of, machine.keys.pinned(), first, last, request.limit, request.max_bytes)
+        job = partial(job, request.tag, now, request.reverse, request.values)
+        return await replicas.tasks.in_thread(job, group.id)
 
-    key, footprint = key_before(end) if reverse else start, Footprint(spans=[(start, end, False)])
-    return await replicas.consistently(group, key, footprint, age, read, stale=stale)
+    footprint = Footprint(spans=[(request.start, request.end, False)])
+    return await replicas.consistently(group, request.key(), footprint, mode, read)
 
 
 def _backwards(pinned: Keyspace, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Head]]:

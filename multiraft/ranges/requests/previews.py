@@ -30,6 +30,7 @@ from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.previews import NAMED_FIELDS, Preview, Previewed
 from multiraft.ranges.model.timing import Timing, Window
+from multiraft.ranges.requests.modes import mode_of
 from multiraft.ranges.requests.pacing import paced
 from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, encoded_bytes, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
@@ -60,7 +61,7 @@ class Previews:
             self._replicas.machine(group, key, leading=True)
         footprint = Footprint(dict.fromkeys(preview.keys(), False))
         run = partial(self._attempt, preview, Timing(*timing), footprint)
-        return [await self._replicas.consistently(group, key, footprint, age, run)]
+        return [await self._replicas.consistently(group, key, footprint, mode_of(age), run)]
 
     async def _attempt(
         self, preview: Preview, timing: Timing, footprint: Footprint, machine: RangeMachine, now: int

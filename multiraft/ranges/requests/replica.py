@@ -22,6 +22,7 @@ from multiraft.ranges.machine.expiry import delaying_expiry, next_expiry, report
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import Runner
+from multiraft.ranges.model.calls import ReadBody, decode_read
 from multiraft.ranges.model.commands import (
     Body,
     Call,
@@ -44,12 +45,13 @@ from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
 from multiraft.ranges.model.outcomes import AGAIN, ALONE, BARRED, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
 from multiraft.ranges.model.timing import timing_in
-from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.requests.modes import REJECTING, STALE, YOUNGEST, Mode, OnLock, mode_of
 from multiraft.ranges.requests.pause import Pause
 from multiraft.ranges.requests.proposer import PROPOSE, QUEUE
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rows import HEAD_BYTES, STRING
+from multiraft.records import Record
 from multiraft.types import KeyRange
 from multiraft.values import dumps, loads
 
@@ -62,8 +64,15 @@ INLINE_FIELDS: Final = 1000
 """A read of more fields moves to a thread."""
 ANSWER_BYTES: Final = 1 << 20
 """Once the answer to a batch of reads is this large, the rest is sent back."""
-YOUNGEST: Final = b"\xff"
-"""The age of a request that aborts no other."""
+NO_TIME: Final = 0
+"""A reader's time by which nothing has expired."""
+
+
+class ReadOne(Record):
+    key: bytes
+    body: bytes
+    age: bytes
+    stale: bool
 
 
 class NotHere(Exception):
@@ -115,30 +124,29 @@ def _blocking_refusal(keys: Keyspace, body: Body, id_: bytes) -> list[Lock]:
     return []
 
 
-def read_now(machine: RangeMachine, body: Sequence[Any], now: int, age: bytes = b"") -> list[object]:
-    """Serve a read after its barrier. A `now` of 0 makes it a stale read. Raises: Rejected."""
-    calls, checks, token = body
-    keys = machine.keys
+def read_now(machine: RangeMachine, body: ReadBody, now: int, mode: Mode = REJECTING) -> list[object]:
+    """Serve a read after its barrier, without waiting. Raises: Rejected."""
+    keys, calls, checks, token = machine.keys, body.calls, body.checks, body.token
+    name, key, *arguments = calls[0] if calls else ("", b"")
     has_locks = keys.pending is not None and keys.pending.locks is not None
-    if has_locks or checks or token or len(calls) > 1 or calls[0][1] not in machine.span:
+    if has_locks or checks or token or len(calls) > 1 or key not in machine.span:
         footprint = _footprint(machine, body)
         machine.check_keys(footprint)
         if token is not None:
-            idempotency.check_unused(keys, Token(*token))
-        elif now and has_locks and blocking_read(machine, footprint, now, age):
+            idempotency.check_unused(keys, token)
+        elif has_locks and mode is not STALE and blocking_read(machine, footprint, now, mode.age):
             raise Rejected(BLOCKED)
         validate(keys, checks, lock_free=True)
         if keys.mixed and timing_in(checks) is None:  # a transaction learns of expiries from its window
             for check in checks:
                 keys.load(check[0], now)  # raises if a watched item is due, so that the log expires it first
-    elif len(calls[0]) == 2 and (function := machine.functions.get(calls[0][0])) and function.returns_value:
-        key = calls[0][1]
+    elif not arguments and (function := machine.functions.get(name)) and function.returns_value:
         row = keys.rows.find((keys.space or keys.parts.of(key)).keys + key)
         if row is None or row[0] == STRING:  # no tag, expiry or fields
             machine.read.append(key)
             return [row and row[HEAD_BYTES:]]
     if calls:
-        machine.read.append(calls[0][1])
+        machine.read.append(key)
     runner = machine.machines.runner
     if not are_built_in(calls) and not runner.admits(machine.group):
         raise Rejected(SLOW)
@@ -146,10 +154,10 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int, age: bytes = 
 
 
 def _run_read(
-    machine: RangeMachine, keys: Keyspace, body: Sequence[Any], now: int, inline_fields: float, runner: Runner
+    machine: RangeMachine, keys: Keyspace, body: ReadBody, now: int, inline_fields: float, runner: Runner
 ) -> list[object]:
     """With a `Timing`, one more result has the time, the next expiry of a checked item, and the `report`."""
-    calls, checks, _ = body
+    calls, checks = body.calls, body.checks
     items: dict[bytes, Item] = {}
     timing = timing_in(checks) if checks else None
     results = run_calls(
@@ -176,16 +184,16 @@ def _is_query(machine: RangeMachine, calls: Sequence[Call]) -> bool:
     return machine.keys.switched and bool(calls) and calls[0][0] != VERSION
 
 
-def _footprint(machine: RangeMachine, body: Sequence[Any]) -> Footprint:
-    calls, checks, token = body
+def _footprint(machine: RangeMachine, body: ReadBody | Body) -> Footprint:
+    calls, token = body.calls, body.token
     try:
-        footprint = footprint_of(calls, checks, machine.functions)
+        footprint = footprint_of(calls, body.checks, machine.functions)
     except UnknownCommand as error:
-        unknown = next((call[0] for call in calls if call[0] not in machine.functions), None)
+        unknown = next((name for name, *_ in calls if name not in machine.functions), None)
         reason = f"{machine.machines.runner.host} does not have function {unknown!r}"
         raise Rejected(UNKNOWN_FUNCTION, str(error) if unknown is None else reason) from None
     if token is not None and not footprint:
-        footprint.points[token[0]] = False
+        footprint.points[token.anchor] = False
     return footprint
 
 
@@ -264,8 +272,9 @@ class Replicas:
         assert isinstance(entry, (Write, Prepare)), "other kinds do not wait for locks"
         (request,) = requests_in(entry)
         if type(request) is Body:
-            footprint = _footprint(machine, (request.calls, request.checks, request.token))
-            footprint = with_locks(footprint, entry.locks if type(entry) is Prepare else ())
+            footprint = with_locks(
+                _footprint(machine, request), entry.locks if type(entry) is Prepare else ()
+            )
         elif type(request) is Clear:
             footprint = Footprint(spans=[(machine.span.start, machine.span.end, True)])
         else:
@@ -314,23 +323,26 @@ class Replicas:
         reachable(group).start_barrier(reads)
         return reads.answer
 
-    async def _read_one(self, group: Group, key: bytes, data: bytes, age: bytes, stale: bool) -> object:
-        return [await self.read(group, key, loads(data), age, stale=stale)]
+    async def _read_one(self, group: Group, *arguments: Any) -> object:
+        read = ReadOne(*arguments)
+        return [
+            await self.read(group, read.key, decode_read(loads(read.body)), mode_of(read.age, read.stale))
+        ]
 
-    async def read(self, group: Group, key: bytes, body: Any, age: bytes, *, stale: bool = False) -> bytes:
+    async def read(self, group: Group, key: bytes, body: ReadBody, mode: Mode) -> bytes:
         """Serve one read, however long it takes. Returns its encoded results."""
         footprint = _footprint(self.machine(group, key), body)
 
         async def attempt(machine: RangeMachine, now: int) -> bytes:
             try:
-                return dumps(read_now(machine, body, now, age))
+                return dumps(read_now(machine, body, now, mode))
             except Rejected as rejected:
                 if rejected.code != SLOW or rejected.detail:
                     raise
             run = partial(_run_read, machine, machine.keys.pinned(), body, now, inf)
-            return await self.in_worker(machine, body[0], lambda runner: dumps(run(runner)))
+            return await self.in_worker(machine, body.calls, lambda runner: dumps(run(runner)))
 
-        return await self.consistently(group, key, footprint, age, attempt, stale=stale)
+        return await self.consistently(group, key, footprint, mode, attempt)
 
     async def in_worker(self, machine: RangeMachine, calls: Sequence[Call], job: Callable[[Runner], T]) -> T:
         called = map(machine.functions.get, {call[0] for call in calls} - BUILT_IN_NAMES)
@@ -345,30 +357,27 @@ class Replicas:
         group: Group,
         key: bytes,
         footprint: Footprint,
-        age: bytes,
+        mode: Mode,
         read: Callable[[RangeMachine, int], Awaitable[T]],
-        *,
-        stale: bool = False,
     ) -> T:
-        """Start `read(machine, now)` after a barrier, at a moment when no lock blocks `footprint`.
-
-        Args:
-            age: With an age the read queues at the leader, so that it cannot starve. With `YOUNGEST` it
-                waits here. If it is empty, such locks reject the read as `BLOCKED`.
-        """
-        if stale:
-            return await read(self.machine(group, key), 0)
+        """Start `read(machine, now)` after a barrier, at a moment when no lock blocks `footprint`."""
+        if mode is STALE:
+            return await read(self.machine(group, key), NO_TIME)
         if is_stranded(group):
             raise NotHere
-        machine = partial(self.machine, group, key, leading=age not in (b"", YOUNGEST))
+        machine = partial(self.machine, group, key, leading=mode.on_lock is OnLock.QUEUE)
         await reachable(group).read_barrier()
         now = self.host.now_ms()
+
+        def blockers() -> list[Lock]:
+            return blocking_read(machine(), footprint, now, mode.age)
+
         while True:
-            if blocking_read(machine(), footprint, now, age):
-                if not age:
+            if blockers():
+                if mode.on_lock is OnLock.REJECT:
                     raise Rejected(BLOCKED)
-                with self._queue.enter(footprint.cut(machine().span), age) as place:
-                    await self._queue.wait_turn(place, lambda: blocking_read(machine(), footprint, now, age))
+                with self._queue.enter(footprint.cut(machine().span), mode.age) as place:
+                    await self._queue.wait_turn(place, blockers)
             try:
                 return await read(machine(), now)
             except Rejected as rejected:
@@ -392,7 +401,12 @@ class _Reads:
     """Waits for a barrier, and then serves a batch of reads for another host."""
 
     def __init__(self, replicas: Replicas, group: Group, key: bytes, bodies: bytes) -> None:
-        self._replicas, self._group, self._key, self._bodies = replicas, group, key, loads(bodies)
+        self._replicas, self._group, self._key, self._bodies = (
+            replicas,
+            group,
+            key,
+            [*map(decode_read, loads(bodies))],
+        )
         self.answer = Later()
 
     def fail(self, error: Exception) -> None:

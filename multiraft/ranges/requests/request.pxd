@@ -1,6 +1,7 @@
 import cython
 
 from multiraft.cluster.routing.batching cimport Routed
+from multiraft.ranges.model.calls cimport ReadBody, first_key
 from multiraft.ranges.model.commands cimport body_of
 from multiraft.ranges.model.locks cimport Footprint
 

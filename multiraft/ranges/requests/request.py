@@ -6,7 +6,15 @@ from collections.abc import Sequence
 from typing import Any
 
 from multiraft.cluster.routing.batching import Routed, Waiter
-from multiraft.ranges.model.calls import OVERHEAD_BYTES, Read, Seen, SeenSpan, check_key_count
+from multiraft.ranges.model.calls import (
+    OVERHEAD_BYTES,
+    Read,
+    ReadBody,
+    Seen,
+    SeenSpan,
+    check_key_count,
+    first_key,
+)
 from multiraft.ranges.model.commands import (
     Call,
     body_of,
@@ -49,7 +57,7 @@ class Request(Routed):
             call = calls[0]
             key = self.key = call[1]
             if not write:
-                self.body, self.size = (calls, (), None), len(key)
+                self.body, self.size = ReadBody(calls, (), None), len(key)
             elif call[0] == PUT:
                 self.body, self.size = call[1:], len(key) + len(call[2] or b"") + OVERHEAD_BYTES
             else:
@@ -61,7 +69,7 @@ class Request(Routed):
             and len(calls) == 1
             and not reads
             and type(token) is ClientToken
-            and token.anchor == calls[0][1]
+            and token.anchor == first_key(calls)
         ):
             self.key, self.body = token.anchor, body_of(calls, (), token)
             self.size = len(self.body.data) + OVERHEAD_BYTES
@@ -78,7 +86,7 @@ class Request(Routed):
             self.body = body_of(calls, checks, token)
             self.size = len(self.body.data) + OVERHEAD_BYTES
         else:
-            self.body, self.size = (calls, checks, token and [*token]), sum(map(len, footprint.points))
+            self.body, self.size = ReadBody(calls, checks, token), sum(map(len, footprint.points))
 
 
 def keys_of(calls: Sequence[Call], reads: Sequence[Read | Timing]) -> Footprint:

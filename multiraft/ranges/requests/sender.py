@@ -46,7 +46,7 @@ from multiraft.ranges.requests.counts import Counts
 from multiraft.ranges.requests.legacy import Answer, LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import PROPOSE, Proposer
-from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
+from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, ReadOne, Replicas, reachable, read_now
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.samples import Samples
@@ -456,7 +456,7 @@ class _Reads:
 
     def _arguments(self) -> list[object]:
         requests = self._batch.requests
-        return [requests[0].key, dumps([request.body for request in requests])]
+        return [requests[0].key, dumps([request.body.encode() for request in requests])]
 
     def resolve(self, outcomes: Any) -> None:
         try:
@@ -501,8 +501,13 @@ class _Reads:
 
     async def _route(self) -> None:
         first = self._batch.requests[0]
-        verb = READ_ONE if first.alone else READ
-        arguments = [first.key, dumps(first.body), first.age, False] if first.alone else self._arguments()
+        if first.alone:
+            verb, arguments = (
+                READ_ONE,
+                ReadOne(first.key, dumps(first.body.encode()), first.age, False).encode(),
+            )
+        else:
+            verb, arguments = READ, self._arguments()
         outcomes = await self._sender.router.at_key(first.key, verb, arguments, again=True)
         if first.alone and type(outcomes[0]) is bytes:  # it can be large: keep one copy while it is answered
             self._sender.batcher.finish(first, loads(outcomes.pop()))

@@ -11,6 +11,7 @@ from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.timing import Window
+from multiraft.ranges.requests.modes import mode_of
 from multiraft.ranges.requests.pacing import FIRST_CALLS, ROUND_BYTES, paced
 from multiraft.ranges.requests.partial_reads import PartialRead, Reply, Skipped, size_of, value_bytes
 from multiraft.ranges.requests.replica import read_now
@@ -50,7 +51,7 @@ async def read_ranges(
             request.age, request.is_piece = age, True
             if may_lag and (machine := sender.proposer.local_machine(request.key)) is not None:
                 with suppress(Rejected, MultiraftError, MemoryError, RecursionError):
-                    waiter.resolve(read_now(machine, request.body, sender.host.now_ms(), age))
+                    waiter.resolve(read_now(machine, request.body, sender.host.now_ms(), mode_of(age)))
                     sender.reads.note([*{call[1]: None for call in calls}])
                     return
             sender.submit(request)

@@ -14,22 +14,41 @@ import trio
 from multiraft.config import TlsConfig
 from multiraft.database_errors import UpgradeInProgress
 from multiraft.ranges.backend import Flag, LockWaiters, TrioFlag
+from multiraft.ranges.backup.protocol import SnapshotRequest
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
-from multiraft.ranges.model.calls import Invocation, Seen, make_call
-from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.calls import Invocation, Seen, first_key, make_call
+from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.functions import PUT, Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
-from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.pages import Page, decode_page
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
 from multiraft.ranges.remote.client.transaction import transact
+from multiraft.ranges.remote.requests import (
+    Attempt,
+    Boundaries,
+    Changes,
+    Clear,
+    Count,
+    LegacySettle,
+    ListKeys,
+    OnSnapshot,
+    Read,
+    Retain,
+    RunOnce,
+    Scan,
+    Settle,
+    Wait,
+    Write,
+)
 from multiraft.ranges.transactions.transaction import Body
 from multiraft.remote.driver import DriverFlag, Job, TrioDriver
 from multiraft.remote.failures import TRANSIENT, Failed, uncertain
 from multiraft.remote.hosts import Retry
 from multiraft.remote.link import POLLS, Request
+from multiraft.remote.messages import Greet, Ping
 from multiraft.remote.settings import ATTEMPT_S, TIMEOUT_S, Remote, configure
 from multiraft.remote.wire import POLL_S
 from multiraft.runtime.threads import require_trio, run_in_thread
@@ -79,7 +98,7 @@ async def connect(
 async def connected(remote: Remote) -> AsyncIterator[Database]:
     hosts = DatabaseHosts(remote, TrioDriver())
     try:
-        await hosts.repeat(["ping"])
+        await hosts.repeat(Ping())
         yield Database(RemoteBackend(remote, lambda: hosts))
     finally:
         hosts.close()
@@ -133,36 +152,36 @@ class RemoteBackend:
         hosts = self._hosts()
         if not hosts.remote.is_current:
             with suppress(TypeError):  # an older host lacks the method
-                if (await hosts.repeat(["hello"]))["current"]:
+                if (await hosts.repeat(Greet()))["current"]:
                     return
             raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
 
     def read(self, call: Call, stale: bool) -> Awaitable[Any]:
-        return self._hosts().repeat(["read", [call], [], bool(stale)])
+        return self._hosts().repeat(Read([call], [], bool(stale)))
 
     def request(
         self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
     ) -> Awaitable[Any]:
         hosts, watched = self._hosts(), [each.encode() for each in seen] if seen else ()
         if key is not None:
-            anchor = calls[0][1] if calls else seen[0].key
-            return _keyed(hosts, anchor, ["write", calls, watched, encode_key(key)])
+            anchor = first_key(calls) if calls else seen[0].key
+            return _keyed(hosts, anchor, Write(calls, watched, encode_key(key)))
         if self.catalog.writes(calls):
             return _write(hosts, calls, watched, Retry(hosts))
-        return hosts.repeat(["read", calls, watched, False])
+        return hosts.repeat(Read(calls, watched, False))
 
     def urgent_request(self, calls: Sequence[Call], seen: Sequence[Seen], hedge_s: float) -> Awaitable[Any]:
         hosts, watched = self._hosts(), [each.encode() for each in seen]
         retry = Retry(hosts, max(hedge_s, HEDGE_S_MIN))
         if self.catalog.writes(calls):
             return _write(hosts, calls, watched, retry)
-        return hosts.repeat(["read", calls, watched, False], retry)
+        return hosts.repeat(Read(calls, watched, False), retry)
 
     def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Awaitable[Any]:
         return transact(self._hosts(), self.catalog, body, key, digest)
 
     async def wait(self, seen: Sequence[Seen]) -> None:
-        while not await self._hosts().repeat(["wait", [each.encode() for each in seen]], poll=True):
+        while not await self._hosts().repeat(Wait([each.encode() for each in seen])):
             pass
 
     async def scan_page(
@@ -177,34 +196,30 @@ class RemoteBackend:
         reverse: bool = False,
         values: bool = True,
     ) -> Page:
-        request: list[object] = ["scan", start, end, limit, max_bytes, tag, bool(stale)]
         if reverse or not values:
             await self.require_current("a reverse scan" if reverse else "a scan of keys")
-            request += [reverse, values]
-        items, *rest = await self._hosts().repeat(request)
-        return Page([*map(tuple, items)], *rest)
+        request = Scan(start, end, limit, max_bytes, tag, bool(stale), reverse, values)
+        return decode_page(await self._hosts().repeat(request))
 
     async def boundaries(self, first: bytes, last: bytes) -> list[bytes]:
         hosts = self._hosts()
-        return [*await hosts.repeat(["boundaries", first, last])] if hosts.remote.is_current else []
+        return [*await hosts.repeat(Boundaries(first, last))] if hosts.remote.is_current else []
 
-    def snapshot(self, request: Sequence[Any]) -> Awaitable[Any]:
-        return self._hosts().repeat(["snapshot", *request])
+    def snapshot(self, request: SnapshotRequest) -> Awaitable[Any]:
+        return self._hosts().repeat(OnSnapshot(request))
 
     async def list_keys(self, cursor: int, count: int, tag: int | None) -> tuple[int, list[bytes]]:
-        cursor, keys = await self._hosts().repeat(["keys", cursor, count, tag])
+        cursor, keys = await self._hosts().repeat(ListKeys(cursor, count, tag))
         return cursor, keys
 
     def count(self) -> Awaitable[int]:
-        return self._hosts().repeat(["count"])
+        return self._hosts().repeat(Count())
 
     def clear(self) -> Awaitable[None]:
-        return _once(self._hosts(), FIRST_KEY, ["clear"], is_idempotent=False)
+        return _once(self._hosts(), FIRST_KEY, Clear(), is_idempotent=False)
 
     def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> Awaitable[None]:
-        return _once(
-            self._hosts(), start[:KEY_BYTES_MAX], ["retain", start, end, seconds], is_idempotent=True
-        )
+        return _once(self._hosts(), start[:KEY_BYTES_MAX], Retain(start, end, seconds), is_idempotent=True)
 
     def changes(self, start: bytes, end: bytes | None, after: bytes | None, follow: bool) -> _Feed:
         if after is not None:
@@ -215,41 +230,41 @@ class RemoteBackend:
         return time.time_ns() // 1_000_000
 
 
-async def _write(hosts: DatabaseHosts, calls: Sequence[Call], watched: Sequence[object], retry: Retry) -> Any:
+async def _write(hosts: DatabaseHosts, calls: Sequence[Call], watched: Sequence[Check], retry: Retry) -> Any:
     """Apply calls exactly once. Their name changes only after a host has barred the previous one."""
-    remote = hosts.remote
+    remote, anchor = hosts.remote, first_key(calls)
     async with hosts.leases if retry.hedge_s else hosts.writes:
         while True:
-            name = hosts.stamp(calls[0][1], calls) if remote.is_current else encode_key(None)
+            name = hosts.stamp(anchor, calls) if remote.is_current else encode_key(None)
             try:
                 while True:
                     try:
-                        return await hosts.send(["write", calls, watched, name], retry)
+                        return await hosts.send(Write(calls, watched, name), retry)
                     except Failed as failure:
                         if failure.is_unknown:
                             raise
                         await retry.after(failure)
             except Failed as failure:
                 # Settle rather than resend: if the repeat failed, the first could still be applied later.
-                settle = ["settle", calls if isinstance(name, bytes) else calls[0][1], name]
+                settle = LegacySettle(calls, name) if isinstance(name, bytes) else Settle(anchor, name)
                 if results := await hosts.settle(settle, failure, retry):
                     return results
             finally:
                 hosts.stamps.release(name)
 
 
-async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any]) -> Any:
+async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Write) -> Any:
     """Resend a write with the caller's key. Over POST, which a proxy can repeat, attempts are stamped."""
     retry, takes_stamps, in_doubt, has_started = Retry(hosts), True, False, False
     # Nothing can bar it. After a hinted host's silence, a repeat that fails would have an unknown outcome.
-    retry.may_be_direct = not request[2] and all(call[0] == PUT for call in request[1])
+    retry.may_be_direct = not request.watches and all(name == PUT for name, *_ in request.calls)
     try:
         async with hosts.writes:
             while True:
                 is_stamped = takes_stamps and hosts.remote.is_current and hosts.link().frames is None
                 stamp = hosts.stamps.take(hosts.remote.clock_offset_us) if is_stamped else None
                 try:
-                    return await hosts.send(["attempt", anchor, stamp, request] if stamp else request, retry)
+                    return await hosts.send(Attempt(anchor, stamp, request) if stamp else request, retry)
                 except TypeError:
                     if stamp is None:
                         raise
@@ -259,7 +274,7 @@ async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any]) ->
                     if stamp is None or in_doubt:
                         await retry.after(failure)
                     else:  # the refusal may have answered one copy while another is still on its way
-                        has_started |= bool(await hosts.settle(["settle", anchor, stamp], failure, retry))
+                        has_started |= bool(await hosts.settle(Settle(anchor, stamp), failure, retry))
                 finally:
                     hosts.stamps.release(stamp)
     except Exception as error:
@@ -268,7 +283,7 @@ async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any]) ->
         raise
 
 
-async def _once(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any], *, is_idempotent: bool) -> None:
+async def _once(hosts: DatabaseHosts, anchor: bytes, request: Clear | Retain, *, is_idempotent: bool) -> None:
     """Run a request that is not atomic, so that no late copy of it can start afterwards."""
     if not hosts.remote.is_current:
         await hosts.resend(request, is_idempotent=is_idempotent)
@@ -278,9 +293,9 @@ async def _once(hosts: DatabaseHosts, anchor: bytes, request: Sequence[Any], *, 
         stamp = hosts.stamps.take(hosts.remote.clock_offset_us)
         try:
             try:
-                await hosts.send(["once", anchor, stamp, request], retry)
+                await hosts.send(RunOnce(anchor, stamp, request), retry)
             except Failed as failure:
-                has_started = await hosts.settle(["settle", anchor, stamp], failure, retry)
+                has_started = await hosts.settle(Settle(anchor, stamp), failure, retry)
                 in_doubt |= bool(has_started) and failure.is_unknown
                 if in_doubt and not is_idempotent:
                     raise failure.error from None
@@ -306,7 +321,7 @@ class _Feed:
         follow: bool,
     ) -> None:
         self._hosts, self._cursor, self._follow = hosts, after, follow
-        self._request = ["changes", os.urandom(16), start, end]
+        self._request = partial(Changes, os.urandom(16), start, end)
         self._interrupt: Callable[[], None] = lambda: None
         self._is_reading = self._has_ended = False
 
@@ -320,15 +335,15 @@ class _Feed:
         try:
             while not self._has_ended:
                 if reply := await self._poll(self._hosts()):
-                    self._cursor = reply[1]
-                    return ChangePage([Change(*each) for each in reply[0]], reply[1])
+                    changes, self._cursor = reply
+                    return ChangePage([Change(*each) for each in changes], self._cursor)
                 self._has_ended |= reply is None
         finally:
             self._is_reading = False
         raise StopAsyncIteration
 
     async def _poll(self, hosts: DatabaseHosts) -> Any:
-        retry, message = Retry(hosts), [*self._request, self._cursor, self._follow]
+        retry, message = Retry(hosts), self._request(self._cursor, self._follow)
         while not self._has_ended:
             link, request = hosts.link(), Request(message, POLLS, retry.attempt_s + POLL_S)
             self._interrupt = partial(hosts.driver.from_thread, partial(link.abandon, request))

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from multiraft.ranges.backend import LockWaiters
+from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.limits import FIRST_KEY
+from multiraft.ranges.remote.requests import (
+    Read,
+    Stamp,
+)
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.remote.driver import Driver, Semaphore
 from multiraft.remote.hosts import Hosts
@@ -22,16 +27,16 @@ TRANSACTIONS_MAX: Final = 64
 
 class DatabaseHosts(Hosts):
     def __init__(self, remote: Remote, driver: Driver) -> None:
-        super().__init__(remote, driver, lambda key: ["read", [(VERSION, key or FIRST_KEY)], [], True])
+        super().__init__(remote, driver, lambda key: Read([(VERSION, key or FIRST_KEY)], [], True))
         self.writes, self.transactions = Semaphore(driver, WRITES_MAX), Semaphore(driver, TRANSACTIONS_MAX)
         self.leases = Semaphore(driver, WRITES_MAX)
         """For the writes of locks, which must not wait behind others."""
         self.stamps, self.lock_waiters, self._contention = Stamps(), LockWaiters(), Contention()
 
-    def stamp(self, anchor: bytes, calls: Sequence[Call]) -> list[Any]:
+    def stamp(self, anchor: bytes, calls: Sequence[Call]) -> Stamp:
         """It names another anchor if one of the calls' keys is busier: the anchor's range takes no locks."""
         stamp = self.stamps.take(self.remote.clock_offset_us)
-        if 0 < len(calls) <= KEYS_NOTED and (len(calls) > 1 or calls[0][1] != anchor):
+        if 0 < len(calls) <= KEYS_NOTED and (len(calls) > 1 or first_key(calls) != anchor):
             keys = dict.fromkeys([anchor, *[call[1] for call in calls]])
             if (busiest := self._contention.anchor_among([*keys])) != anchor:
                 stamp.append(busiest)

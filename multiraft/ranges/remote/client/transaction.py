@@ -9,19 +9,43 @@ from typing import Any
 
 from multiraft.database_errors import Restart, TransactionTooLarge, UpgradeInProgress
 from multiraft.errors import MultiraftError, ProposalDropped
+from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
-from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.pages import Page, decode_page
 from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
+from multiraft.ranges.remote.requests import (
+    NAME_BYTES,
+    Begin,
+    CancelStep,
+    EndReply,
+    EndStep,
+    Hold,
+    LegacyCancel,
+    LegacyEnd,
+    LegacyRead,
+    LegacyScan,
+    LegacyStep,
+    LegacyTxSettle,
+    PreviewStep,
+    ReadStep,
+    ScanStep,
+    Settle,
+    Stamp,
+    Step,
+    StepReply,
+    Tx,
+)
 from multiraft.ranges.transactions.transaction import Body, Catalog, Transaction
 from multiraft.remote import wire
 from multiraft.remote.driver import Semaphore
 from multiraft.remote.failures import Failed, reported, uncertain
 from multiraft.remote.hosts import Retry
 from multiraft.remote.link import CALLS, ENDS, POLLS, QUIET_S, READS, Link, Request
+from multiraft.remote.messages import Message, Ping
 from multiraft.remote.sockets import HttpConnection
 
 
@@ -35,7 +59,7 @@ async def transact(
         while True:
             async with hosts.transactions:
                 link = await _greeted(hosts, retry)
-                session = _kind_for(link)(hosts, link, retry, [raw, None, digest])
+                session = _kind_for(link)(hosts, link, retry, Begin(raw, None, digest))
                 try:
                     return await session.run(catalog, body)
                 except Failed as failure:
@@ -56,7 +80,7 @@ async def transact(
 async def _greeted(hosts: DatabaseHosts, retry: Retry) -> Link:
     while (link := hosts.link()).hello is None:
         try:
-            await link.call(Request(["ping"], CALLS, retry.attempt_s))
+            await link.call(Request(Ping(), CALLS, retry.attempt_s))
         except Failed as failure:
             await retry.after(failure)
     return link
@@ -67,36 +91,35 @@ def _kind_for(link: Link) -> type[_Session]:
 
 
 class _Session:
-    """The attempts on one host. `token` is the caller's idempotency key, an anchor and a digest."""
+    """The attempts on one host."""
 
-    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
+    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, begin: Begin) -> None:
         self.result: Any = None
-        self.stamp: list[Any] | None = None
+        self.stamp: Stamp | None = None
         self.is_committing = self._has_sent = self.is_bound = False
         self._began_at = time.monotonic()
-        self._moved: list[bytes] | None = None
-        """The anchor that the host has named for this attempt, if any. None in the first attempt."""
+        self._last_end: EndReply | None = None
         self.hosts, self._link, self._retry = hosts, link, retry
-        self._token, self._has_key = token, token[0] is not None
-        self._owner, self._name = (link.hello or {}).get("host"), os.urandom(16)
+        self._begin, self._has_key = begin, begin.key is not None
+        self._owner, self._name = (link.hello or {}).get("host", ""), os.urandom(NAME_BYTES)
         self._failure: Failed | MultiraftError | None = None
         self._hold: Request | None = None
 
     async def run(self, catalog: Catalog, body: Body) -> Any:
-        state, value = "again", None
+        reply = EndReply("again", None)
         self._link.transactions += 1
         try:
-            while state == "again":  # the host limits the attempts
+            while reply.state == "again":  # the host limits the attempts
                 if self._has_sent:
                     self._tie_to_client()
-                state, value, error = await self._attempt(_ClientTransaction(catalog, self, value), body)
+                reply, error = await self._attempt(_ClientTransaction(catalog, self, reply.value), body)
         finally:
             self._link.transactions -= 1
             self.is_bound = True
-            self._close(is_open=self._has_sent and state == "again")
-        if state == "failed" and error is not None:
+            self._close(is_open=self._has_sent and reply.state == "again")
+        if reply.state == "failed" and error is not None:
             raise error
-        return value if self._has_key else self.result
+        return reply.value if self._has_key else self.result
 
     async def bind(self, key: bytes | None) -> None:
         """Before the first step, move to the leader of its key, or else to a link that works.
@@ -108,7 +131,7 @@ class _Session:
             self._move_to(leader)
         elif self._link.is_retired or time.monotonic() >= self._began_at + QUIET_S:
             try:
-                await self.hosts.repeat(["ping"], retry := Retry(self.hosts))
+                await self.hosts.repeat(Ping(), retry := Retry(self.hosts))
                 link = await _greeted(self.hosts, retry)
             except MultiraftError as error:
                 self._failure = self._failure or error  # even if the body catches it
@@ -121,9 +144,9 @@ class _Session:
     def _move_to(self, link: Link) -> None:
         self._link.transactions -= 1
         link.transactions += 1
-        self._link, self._owner = link, (link.hello or {}).get("host")
+        self._link, self._owner = link, (link.hello or {}).get("host", "")
 
-    async def _attempt(self, tx: _ClientTransaction, body: Body) -> tuple[str, Any, Exception | None]:
+    async def _attempt(self, tx: _ClientTransaction, body: Body) -> tuple[EndReply, Exception | None]:
         error: Exception | None
         try:
             self.result, error = await body(tx), tx._too_large
@@ -132,7 +155,7 @@ class _Session:
         finally:
             tx._is_open = False
         if not self.is_bound:
-            await self.bind(tx._calls[0][1] if tx._calls else None)
+            await self.bind(first_key(tx._calls) if tx._calls else None)
         calls: Sequence[Call] = ()
         if tx.must_restart or error is not None:
             verdict, stored = "restart" if tx.must_restart else "fail", None
@@ -143,64 +166,68 @@ class _Session:
             await self._name_attempt(tx)
         self.is_committing = verdict == "commit" and self._failure is None
         try:
-            state, value = await self.step(tx, "end", calls[0][1] if calls else None, verdict, calls, stored)
+            reply = await self.step(
+                tx, EndStep(verdict, calls, stored, None), first_key(calls) if calls else None
+            )
         except Failed:
             if isinstance(error, TransactionTooLarge):  # the host has dropped it, and so would the next one
                 raise error from None
             raise
         self.is_committing = False
-        return state, value, error
+        self._last_end = EndReply.trusted(reply)
+        return self._last_end, error
 
     async def _name_attempt(self, tx: _ClientTransaction) -> None:
         """A commit without a stamp must name its attempt, or a proxy's copy of it would begin a new one."""
         if self._link.frames is None:
-            await self.step(tx, "read", None, [])
+            await self.step(tx, ReadStep([]), None)
 
-    async def step(self, tx: _ClientTransaction, method: str, near: bytes | None, *arguments: object) -> Any:
+    async def step(self, tx: _ClientTransaction, step: Step, near: bytes | None) -> Any:
         if not self._has_key and not self._has_sent:
-            self._token[1] = near or self._name  # store the outcome in a range that is used anyway
+            self._begin.anchor = near or self._name  # store the outcome in a range that is used anyway
         if self._failure is not None:
             raise self._failure
         if self._hold is not None:
             self._tie_to_client()
         self._has_sent = True  # the host may open the transaction even if no reply is read
         try:
-            return await self._send(tx, method, arguments)
+            return await self._send(tx, step)
         except Failed as failure:
             self._failure = failure
             self._link.failed()
             raise
 
-    async def _send(self, tx: _ClientTransaction, method: str, arguments: Sequence[Any]) -> Any:
+    async def _send(self, tx: _ClientTransaction, step: Step) -> Any:
         link, hosts = self._link, self.hosts
-        request = ["tx", self._owner, self._name, tx.attempt or self._token, method, *arguments]
-        if method == "end":
+        request = Tx(self._owner, self._name, tx.attempt or self._begin, step)
+        if isinstance(step, EndStep):
             hosts.stamps.release(self.stamp)
             self.stamp = None
             if self.is_committing and not self._has_key:
                 # A repeated attempt may have locks, which name an anchor, so only the host can change that.
-                calls = arguments[1] if self._moved is None else ()
-                self.stamp = hosts.stamp(self._token[1] or b"", calls) + (self._moved or [])
-            state, value, *self._moved = await link.call(
-                Request([*request, self.stamp], ENDS, self._retry.attempt_s)
-            )
-            return state, value
-        attempt, error, result = await link.call(Request(request, READS, self._retry.attempt_s))
+                calls = step.calls if self._last_end is None else ()
+                self.stamp = step.stamp = hosts.stamp(self._begin.anchor or b"", calls)
+                if self._last_end is not None and self._last_end.anchor is not None:
+                    self.stamp.append(self._last_end.anchor)
+            return await link.call(Request(request, ENDS, self._retry.attempt_s))
+        reply = StepReply.trusted(await link.call(Request(request, READS, self._retry.attempt_s)))
         # The commit names the attempt that has recorded every read that the body has seen.
-        tx.attempt = tx.attempt or attempt
-        if attempt != tx.attempt:
+        tx.attempt = tx.attempt or reply.attempt
+        if reply.attempt != tx.attempt:
             raise Failed(link.host, ProposalDropped("the host has lost the transaction's earlier reads"))
-        if error is not None:
-            raise link.error_for(reported(link.host, error))
-        return result
+        if reply.error is not None:
+            raise link.error_for(reported(link.host, reply.error))
+        return reply.result
 
-    def settlement(self) -> list[Any]:
-        return ["settle", self._token[1], self.stamp]
+    def settlement(self) -> Message:
+        assert self._begin.anchor is not None, "the first step has set it"
+        assert self.stamp is not None, "a commit without a key has one"
+        return Settle(self._begin.anchor, self.stamp)
 
     def _tie_to_client(self) -> None:
         """A repeated attempt may lock, so it must end with this process. Over POST, a poll shows that."""
         if self._link.frames is None and (self._hold is None or self._hold.result or self._hold.error):
-            request = ["tx-hold", self._owner, self._name]
+            request = Hold(self._owner, self._name)
             self._hold = Request(request, POLLS, wire.HOLD_S + self._retry.attempt_s)
             self._link.start(self._hold)
 
@@ -208,25 +235,25 @@ class _Session:
         if self._hold is not None:
             self._link.abandon(self._hold)
         if is_open:
-            request = ["tx", self._owner, self._name, None, "cancel"]
+            request = Tx(self._owner, self._name, None, CancelStep())
             self._link.start(Request(request, ENDS, self._retry.attempt_s))
 
 
 class _LegacySession(_Session):
     """While a host is of an earlier release: one request at a time, all on the same connection."""
 
-    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
-        super().__init__(hosts, link, retry, token)
-        token[0] = token[0] or encode_key(None)
+    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, begin: Begin) -> None:
+        super().__init__(hosts, link, retry, begin)
+        begin.key = begin.key or encode_key(None)
         self._lock, self._pool, self._has_begun = Semaphore(hosts.driver), list[HttpConnection](), False
 
-    async def _send(self, _: _ClientTransaction, method: str, arguments: Sequence[object]) -> Any:
+    async def _send(self, _: _ClientTransaction, step: Step) -> Any:
         async with self._lock:
             if self._failure is not None:
                 raise self._failure
-            # A token begins the transaction. It must not be sent after any read has been answered: a host
+            # `Begin` begins the transaction. It must not be sent after any read has been answered: a host
             # that has restarted would begin again, and commit without validating that read.
-            request = [f"tx-{method}", self._name, None if self._has_begun else self._token, *arguments]
+            request = _legacy_step(self._name, None if self._has_begun else self._begin, step)
             pinned = Request(request, ENDS, self._retry.attempt_s)
             pinned.pool = self._pool
             try:
@@ -239,8 +266,8 @@ class _LegacySession(_Session):
             self._has_begun = True
             return reply
 
-    def settlement(self) -> list[Any]:
-        return ["tx-settle", self._token]
+    def settlement(self) -> Message:
+        return LegacyTxSettle(self._begin)
 
     async def _name_attempt(self, tx: _ClientTransaction) -> None:
         pass
@@ -252,7 +279,16 @@ class _LegacySession(_Session):
         while self._pool:
             self._link.keep(self._pool.pop())
         if is_open and self._failure is None:
-            self._link.start(Request(["tx-cancel", self._name], ENDS, self._retry.attempt_s))
+            self._link.start(Request(LegacyCancel(self._name), ENDS, self._retry.attempt_s))
+
+
+def _legacy_step(name: bytes, begin: Begin | None, step: Step) -> LegacyStep:
+    if isinstance(step, ReadStep):
+        return LegacyRead(name, begin, step.calls)
+    if isinstance(step, ScanStep):
+        return LegacyScan(name, begin, step.start, step.end, step.limit)
+    assert isinstance(step, EndStep), "earlier releases have no other steps"
+    return LegacyEnd(name, begin, step.verdict, step.calls, step.result)
 
 
 class _ClientTransaction(Transaction):
@@ -264,28 +300,27 @@ class _ClientTransaction(Transaction):
     async def _checkpoint(self) -> None:
         await self._session.hosts.driver.checkpoint()
 
-    async def _send(self, method: str, near: bytes | None, *arguments: object) -> Any:
+    async def _send(self, step: Step, near: bytes | None) -> Any:
         if not self._session.is_bound:
             await self._session.bind(near)
             self._use(())  # the body may have ended meanwhile
         try:
-            return await self._session.step(self, method, near, *arguments)
+            return await self._session.step(self, step, near)
         except (Failed, Restart) as error:
             self.must_restart = True  # even if the body catches it
             raise Restart(f"this attempt will be repeated: {error}") from None
 
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
-        return [*await self._send("read", keys[0], calls)] if keys else []
+        return [*await self._send(ReadStep(calls), keys[0])] if keys else []
 
     async def _preview(self, preview: Preview, /) -> Any:
         if isinstance(self._session, _LegacySession) or not preview.calls:
             return None
-        return await self._send("preview", preview.calls[0][1], [*preview])
+        return await self._send(PreviewStep([*preview]), first_key(preview.calls))
 
     def _check_current(self, what: str) -> None:
         if isinstance(self._session, _LegacySession):
             raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
 
     async def _page(self, start: bytes, end: bytes | None, limit: int, reverse: bool = False) -> Page:
-        items, *rest = await self._send("scan", start[:KEY_BYTES_MAX], start, end, limit, *[True] * reverse)
-        return Page([*map(tuple, items)], *rest)
+        return decode_page(await self._send(ScanStep(start, end, limit, reverse), start[:KEY_BYTES_MAX]))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from multiraft.database_errors import UnknownFunction
@@ -12,6 +12,9 @@ from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, STANDARD, VERSION, AnyFunction
 from multiraft.ranges.model.limits import check_key
 from multiraft.ranges.model.tokens import ClientToken, Token
+from multiraft.ranges.remote.requests import (
+    Begin,
+)
 
 
 class Arguments:
@@ -20,7 +23,7 @@ class Arguments:
     def __init__(self, backend: LocalBackend, functions: Mapping[str, AnyFunction]) -> None:
         self._backend, self._functions = backend, functions
 
-    def calls(self, calls: list[Any]) -> list[Call]:
+    def calls(self, calls: Sequence[Any]) -> list[Call]:
         return [*map(self.call, calls)]
 
     def call(self, call: Any) -> Call:
@@ -48,16 +51,15 @@ class Arguments:
                 return self._backend.catalog.make_call((self._functions[name], key, *args))
         raise TypeError("a call must be [function, key, *args]")
 
-    def token(self, token: object) -> Token:
-        match token:
-            case [bytes(key), None | bytes() as anchor, bytes(digest)]:
-                if anchor is not None:
-                    check_key(anchor)
-                return ClientToken(*self._backend.token(key, anchor, digest))
-        raise TypeError("a token must be [idempotency key, anchor, digest]")
+    def token(self, begin: Begin | None) -> Token:
+        if begin is None or begin.key is None:
+            raise TypeError("a token must be [idempotency key, anchor, digest]")
+        if begin.anchor is not None:
+            check_key(begin.anchor)
+        return ClientToken(*self._backend.token(begin.key, begin.anchor, begin.digest))
 
 
-def watches(pairs: list[Any]) -> list[Seen]:
+def watches(pairs: Sequence[Any]) -> list[Seen]:
     check_key_count(len(pairs))
     for key, *numbers in pairs:
         check_key(key)

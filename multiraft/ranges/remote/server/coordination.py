@@ -18,10 +18,24 @@ import trio
 from multiraft.database_errors import Abort, IdempotencyError, Restart
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.pages import check_span
 from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.remote.requests import (
+    Begin,
+    CancelStep,
+    EndReply,
+    EndStep,
+    LegacyEnd,
+    LegacyStep,
+    PreviewStep,
+    ReadStep,
+    ScanStep,
+    Step,
+    StepReply,
+)
 from multiraft.ranges.remote.server.arguments import Arguments
 from multiraft.ranges.remote.server.once import Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
@@ -29,6 +43,7 @@ from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.remote import wire
+from multiraft.remote.messages import Message
 from multiraft.runtime.shares import Limiter
 from multiraft.values import dumps
 
@@ -37,8 +52,9 @@ READ_BYTES: Final = 256
 ENDS_MAX: Final = 1024
 END_BYTES_MAX: Final = 4096
 """Replies to the latest ends are kept up to this size, so that a proxy's repeat costs no new attempt."""
-VERDICTS: Final = ("commit", "validate", "fail", "restart")
 ENDED: Final = "this attempt of the transaction has ended"
+
+AttemptId = bytes | Begin | None
 
 
 class Coordination:
@@ -49,7 +65,9 @@ class Coordination:
         self._once = Once(backend)
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()
 
-    def get_now(self, name: bytes, attempt: object, calls: list[Any], owned: set[Session] | None) -> Any:
+    def get_now(
+        self, name: bytes, attempt: AttemptId, calls: Sequence[Any], owned: set[Session] | None
+    ) -> Any:
         """The result of a "read" step that does not have to wait. Otherwise None, and `step` must run it."""
         session, id_ = self._session(name, attempt, owned)
         if (tx := session.steps.tx) is None or id_ != session.attempt or session.is_ending:
@@ -57,24 +75,22 @@ class Coordination:
         try:
             if (found := tx._get_now(self._arguments.calls(calls))) is None:
                 return None
-            self._record(session, tx, [calls[0][1]])
+            self._record(session, tx, [first_key(calls)])
         except wire.REPORTED as error:
-            return [id_, wire.describe(error), None]
-        return [id_, None, found]
+            return StepReply(id_, wire.describe(error), None).encode()
+        return StepReply(id_, None, found).encode()
 
-    def expect_end(self, name: bytes, attempt: object, owned: set[Session]) -> None:
+    def expect_end(self, name: bytes, attempt: AttemptId, owned: set[Session]) -> None:
         """Open a transaction that has no reads before its task starts, or a "cancel" could overtake it."""
         if not isinstance(attempt, bytes) and name not in self._ends:
             self._session(name, attempt, owned)
 
-    async def step(
-        self, name: bytes, attempt: object, step: Sequence[Any], owned: set[Session] | None
-    ) -> Any:
-        """`attempt` is an id, or a token until the client knows one. `owned` is as in `Session`."""
+    async def step(self, name: bytes, attempt: AttemptId, step: Step, owned: set[Session] | None) -> Any:
+        """`owned` is as in `Session`."""
         match step:
-            case ["cancel"]:
+            case CancelStep():
                 return self._sessions.cancel(name)
-            case ["end", verdict, list(calls), result, stamp] if verdict in VERDICTS:
+            case EndStep(verdict, calls, result, stamp):
                 which = name + (attempt[:16] if isinstance(attempt, bytes) else b"")
                 if which in self._ends:
                     return wire.result_of(self._ends[which])
@@ -83,32 +99,30 @@ class Coordination:
                     if stamp is None or verdict != "commit":
                         reply = await self._end(session, tx, verdict, calls, result)
                     else:
-                        reply = await self._commit(session, tx, calls, stamp, is_blind=type(attempt) is list)
+                        reply = await self._commit(session, tx, calls, stamp, is_blind=type(attempt) is Begin)
                 except Exception as error:
                     session.scope.cancel()
                     self._keep(which, wire.encode_error(error))
                     raise
-                self._keep(which, dumps([None, reply]))
-                return reply
+                self._keep(which, dumps([None, fields := reply.encode()]))
+                return fields
         session, tx = await self._attempt(name, attempt, owned)
         id_ = session.attempt
         try:
-            return [id_, None, await self._read(session, tx, step)]
+            return StepReply(id_, None, await self._read(session, tx, step)).encode()
         except wire.REPORTED as error:  # such as Abort, which tells the body something about a key
-            return [id_, wire.describe(error), None]
+            return StepReply(id_, wire.describe(error), None).encode()
 
-    async def legacy_step(
-        self, name: bytes, token: object, step: Sequence[Any], owned: set[Session] | None
-    ) -> Any:
+    async def legacy_step(self, step: LegacyStep, owned: set[Session] | None) -> Any:
         """For clients of an earlier release, whose steps name no attempt."""
-        session, tx = await self._attempt(name, token or self._sessions.use(name).attempt, owned)
-        match step:
-            case ["end", verdict, list(calls), result] if verdict in VERDICTS:
-                if session.has_read and not session.size:  # a copy of the previous attempt's end, then
-                    session.scope.cancel()
-                    raise OutcomeUnknown(ENDED)
-                state, value = await self._end(session, tx, verdict, calls, result)
-                return [state, None if state == "again" else value]
+        attempt = step.begin or self._sessions.use(step.name).attempt
+        session, tx = await self._attempt(step.name, attempt, owned)
+        if isinstance(step, LegacyEnd):
+            if session.has_read and not session.size:  # a copy of the previous attempt's end, then
+                session.scope.cancel()
+                raise OutcomeUnknown(ENDED)
+            reply = await self._end(session, tx, step.verdict, step.calls, step.result)
+            return EndReply(reply.state, None if reply.state == "again" else reply.value).encode()
         session.has_read = True
         return await self._read(session, tx, step)
 
@@ -118,11 +132,10 @@ class Coordination:
             if len(self._ends) > ENDS_MAX:
                 self._ends.popitem(last=False)
 
-    def _session(self, name: bytes, attempt: object, owned: set[Session] | None) -> tuple[Session, bytes]:
+    def _session(self, name: bytes, attempt: AttemptId, owned: set[Session] | None) -> tuple[Session, bytes]:
         if not isinstance(attempt, bytes) and name not in self._sessions.open:
-            match attempt:
-                case [None, *rest]:  # only the anchor counts: the commit brings a stamp
-                    attempt = [b"transaction " + name, *rest]
+            if attempt is not None and attempt.key is None:  # only the anchor counts: the commit has a stamp
+                attempt = Begin(b"transaction " + name, attempt.anchor, attempt.digest)
             token = self._arguments.token(attempt)
             coordinator = self._backend.coordinator
             # Through `steps`, so that nothing keeps the first attempt in memory after a conflict.
@@ -138,7 +151,7 @@ class Coordination:
         return session, attempt if isinstance(attempt, bytes) else session.first_attempt
 
     async def _attempt(
-        self, name: bytes, attempt: object, owned: set[Session] | None
+        self, name: bytes, attempt: AttemptId, owned: set[Session] | None
     ) -> tuple[Session, Transaction]:
         session, id_ = self._session(name, attempt, owned)
         tx = await session.steps.attempt() if id_ == session.attempt and not session.is_ending else None
@@ -146,26 +159,26 @@ class Coordination:
             raise OutcomeUnknown(ENDED)
         return session, tx
 
-    async def _read(self, session: Session, tx: Transaction, step: Sequence[Any]) -> Any:
+    async def _read(self, session: Session, tx: Transaction, step: Message) -> Any:
         tx._reply_bytes_max = wire.REPLY_BYTES_MAX
         with session.reading():
             match step:
-                case ["read", list(calls)]:
+                case ReadStep(calls=calls):
                     made = self._arguments.calls(calls)
                     keys = [*dict.fromkeys(call[1] for call in made)]
                     self._record(session, tx, keys)
                     return await tx._execute(keys, made)
-                case ["preview", list() as fields]:
+                case PreviewStep(fields):
                     preview = Preview.checked(fields)
                     self._record(session, tx, preview.keys())
-                    return await tx._preview(preview._replace(calls=self._arguments.calls(fields[0])))
-                case ["scan", bytes(start), None | bytes() as end, int(limit), *reverse] if limit > 0:
+                    return await tx._preview(preview._replace(calls=self._arguments.calls(preview.calls)))
+                case ScanStep(start=start, end=end, limit=limit, reverse=reverse) if limit > 0:
                     start = check_span(start, end, limit)
                     if end is not None and end <= start:
                         raise ValueError("the span is empty")
                     self._sessions.charge(session, len(start) + len(end or b"") + READ_BYTES)
                     async with self._scans.hold(self._backend.group_at(start)):
-                        page = await tx._page(start, end, min(limit, KEYS_MAX + 1), any(reverse))
+                        page = await tx._page(start, end, min(limit, KEYS_MAX + 1), bool(reverse))
                     self._record(session, tx, [key for key, _ in page.items])
                     return page
         raise TypeError("a transaction's request has an argument of the wrong type")
@@ -177,28 +190,27 @@ class Coordination:
         tx._use(keys)
 
     async def _commit(
-        self, session: Session, tx: Transaction, calls: list[Any], stamp: object, *, is_blind: bool
-    ) -> Any:
+        self, session: Session, tx: Transaction, calls: Sequence[Any], stamp: object, *, is_blind: bool
+    ) -> EndReply:
         token = self._once.token(session.anchor, stamp)
         try:
-            state, value = await self._end(session, tx, "commit", calls, token)
+            reply = await self._end(session, tx, "commit", calls, token)
         except MultiraftError as error:
             if not (is_blind or isinstance(error, IdempotencyError)):
                 raise
-            state, (value, *_) = "done", await self._once.failed(token, error)
-        if state == "again" and is_blind and await self._once.bar(token, None):
+            reply = EndReply("done", (await self._once.failed(token, error))[0])
+        if reply.state == "again" and is_blind and await self._once.bar(token, None):
             session.scope.cancel()
-            return ["done", None]
-        if (earlier := barred(token, [value])) is not None:
+            return EndReply("done", None)
+        if (earlier := barred(token, [reply.value])) is not None:
             raise earlier
-        again = session.steps.tx
-        moved = again._move_anchor() if isinstance(again, Rider) else None
-        return [state, value] if moved is None else [state, value, moved]
+        if isinstance(again := session.steps.tx, Rider):
+            reply.anchor = again._move_anchor()
+        return reply
 
     async def _end(
-        self, session: Session, tx: Transaction, verdict: str, calls: list[Any], result: Token | object
-    ) -> Any:
-        """Returns ["done", result], ["again", attempt], or ["failed", None] if the body's error stands."""
+        self, session: Session, tx: Transaction, verdict: str, calls: Sequence[Any], result: Token | object
+    ) -> EndReply:
         failed, session.is_ending = Abort(), True
         error: Exception | None = {"fail": failed, "restart": Restart("a read was refused")}.get(verdict)
         try:
@@ -215,10 +227,10 @@ class Coordination:
         except Abort as raised:
             if raised is not failed:
                 raise
-            return ["failed", None]
+            return EndReply("failed", None)
         if again is None:
-            return ["done", None if verdict == "validate" else session.steps.result]
+            return EndReply("done", None if verdict == "validate" else session.steps.result)
         session.steps.result, session.attempt, session.is_ending = None, os.urandom(8), False
         self._sessions.release(session)
         session.release_if_frozen()
-        return ["again", session.attempt]
+        return EndReply("again", session.attempt)

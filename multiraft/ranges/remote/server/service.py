@@ -15,22 +15,54 @@ from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ClusterMismatch, HostUnreachable, OutcomeUnknown
 from multiraft.groups.later import Later
 from multiraft.groups.proposals import listens
+from multiraft.ranges.backup.protocol import ReadCalls
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.reader import Feed
+from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.pages import PAGE_BYTES, Page, check_span
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
+from multiraft.ranges.remote.requests import (
+    NAME_BYTES,
+    REQUESTS,
+    Attempt,
+    Boundaries,
+    CancelStep,
+    Changes,
+    Clear,
+    Count,
+    EndStep,
+    Hold,
+    LegacyCancel,
+    LegacySettle,
+    LegacyStep,
+    LegacyTxSettle,
+    ListKeys,
+    OnSnapshot,
+    Read,
+    ReadStep,
+    Relayed,
+    Retain,
+    RunOnce,
+    Scan,
+    Settle,
+    Tx,
+    Wait,
+    Write,
+)
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
 from multiraft.ranges.remote.server.coordination import Coordination
 from multiraft.ranges.remote.server.once import REPEATED, Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.requests.tasks import Tasks
+from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
+from multiraft.remote.messages import Greet, Message, Ping
 from multiraft.remote.wire import POLL_S
 from multiraft.runtime.shares import slots
-from multiraft.served.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService, is_read
+from multiraft.served.base import COMMON, WAIT_BYTES, BaseService
 from multiraft.served.hints import Guide
 from multiraft.values import dumps
 
@@ -38,9 +70,12 @@ STEP: Final = "ranges-client-step"
 """The call that takes a step of a transaction to its coordinator, if a load balancer chose another host."""
 SCANS_MAX: Final = 16
 FEEDS_BYTES: Final = 16 << 20
+_RELAYED: Final = Decoder(Relayed)
 
 
 class Service(BaseService):
+    requests = Decoder(*COMMON, *REQUESTS)
+
     def __init__(
         self,
         db: Database,
@@ -61,108 +96,105 @@ class Service(BaseService):
         """Feeds between two pages, oldest first. One that was evicted is made again from its cursor."""
         self._feeds_bytes = 0
 
-    def start(self, request: Any, waiter: Waiter, owned: set[Session], /) -> bool:
-        return self.submit(request, waiter) or self.submit_step(request, waiter, owned)
+    def start(self, request: Message, waiter: Waiter, owned: set[Session], /) -> bool:
+        if isinstance(request, Tx):
+            return request.owner == self._host.address and self._start_step(request, waiter, owned)
+        return self._submit(request, waiter)
 
-    def submit(self, request: Any, waiter: Waiter) -> bool:
+    def _submit(self, request: Message, waiter: Waiter) -> bool:
         """Start a read or a write without a task. Returns False for any other request."""
-        if type(request) is not list or len(request) != 4:
-            return False
-        (method, calls, seen, option), backend = request, self._backend
-        if type(calls) is not list or type(seen) is not list or not (calls or seen):
-            return False
-        if method == "read" and type(option) is bool and (not option or seen or len(calls) > 1):
-            backend.submit(
-                self._reads(calls), False, waiter, seen and watches(seen), None, wire.REPLY_BYTES_MAX
-            )
-        elif method == "write" and type(option) in (list, bytes):
-            calls, seen = self._arguments.calls(calls), seen and watches(seen)
-            anchor = calls[0][1] if calls else seen[0].key
-            if type(option) is bytes:
-                token: Token = ClientToken(*backend.token(option, anchor, calls))
+        backend = self._backend
+        if isinstance(request, Read) and (not request.stale or request.watches or len(request.calls) > 1):
+            calls, seen = self._reads(request.calls), watches(request.watches) if request.watches else ()
+            backend.submit(calls, False, waiter, seen, None, wire.REPLY_BYTES_MAX)
+        elif isinstance(request, Write):
+            calls = self._arguments.calls(request.calls)
+            seen = watches(request.watches) if request.watches else []
+            anchor = first_key(calls) if calls else seen[0].key
+            if isinstance(request.name, bytes):
+                token: Token = ClientToken(*backend.token(request.name, anchor, calls))
             else:
-                token = self._once.token(anchor, option)
+                token = self._once.token(anchor, request.name)
                 waiter = _Stamped(self._once, backend.tasks, token, waiter)
             backend.submit(calls, True, waiter, seen, token)
         else:
             return False
         return True
 
-    def submit_step(self, request: Any, waiter: Waiter, owned: set[Session]) -> bool:
-        """`submit` for a get or the end of a transaction that this host coordinates."""
-        if type(request) is not list or len(request) < 6 or request[0] != "tx":
-            return False
-        _, owner, name, attempt, *step = request
-        if owner != self._host.address or type(name) is not bytes or len(name) > 16:
-            return False
+    def _start_step(self, request: Tx, waiter: Waiter, owned: set[Session]) -> bool:
+        """`_submit` for a get or the end of a transaction that this host coordinates."""
+        name, attempt, step = request.name, request.attempt, request.step
         self._backend.tasks.check_open()
-        if step[0] == "end":
+        if isinstance(step, EndStep):
             self._transactions.expect_end(name, attempt, owned)
             self._backend.tasks.start(_tell, self._transactions.step(name, attempt, step, owned), waiter)
             return True
-        if step[0] != "read" or len(step) != 2 or type(step[1]) is not list or len(step[1]) != 1:
+        if not isinstance(step, ReadStep) or len(step.calls) != 1:
             return False
-        if (result := self._transactions.get_now(name, attempt, step[1], owned)) is not None:
+        if (result := self._transactions.get_now(name, attempt, step.calls, owned)) is not None:
             waiter.resolve(result)
         return result is not None
 
-    async def run(self, request: Any, owned: set[Session] | None = None) -> Any:
+    async def run(self, request: Message, owned: set[Session] | None = None) -> Any:
         db, arguments, later = self._db, self._arguments, Later()
-        if self.submit(request, later):
+        if self._submit(request, later):
             return [*await later]
         match request:
-            case ["tx", str(owner), bytes(name), attempt, *step] if len(name) <= 16:
+            case Tx(owner, name, attempt, step):
                 if owner != self._host.address:
-                    return await self._forward(owner, [name, attempt, step])
+                    return await self._forward(owner, Relayed(name, attempt, step))
                 return await self._transactions.step(name, attempt, step, owned)
-            case ["tx-hold", str(owner), bytes(name)]:
+            case Hold(owner, name):
                 return await self._hold(owner, name)
-            case ["ping"]:
+            case Ping():
                 return None
-            case ["hello"]:
+            case Greet():
                 return await self._hello() | {"current": self._backend.peers.current}
-            case ["read", [call], [], True]:
+            case Read([call]):  # a stale one
                 return await self._backend.read(self._reads([call])[0], True)
-            case ["settle", bytes(anchor), list(stamp)]:
+            case Settle(anchor, stamp):
                 return await self._once.settle(self._once.token(anchor, stamp))
-            case ["once", anchor, list(stamp), ["clear" | "retain", *_] as inner]:
-                return await self._once.run(self._once.token(anchor, stamp), partial(self.run, inner))
-            case ["attempt", bytes(anchor), list(stamp), ["write", *_] as inner]:
+            case RunOnce(anchor, stamp, job):
+                return await self._once.run(self._once.token(anchor, stamp), partial(self.run, job))
+            case Attempt(anchor, stamp, write):
                 await self.begin_attempt(anchor, stamp)
-                return await self.run(inner)
-            case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale), *options]:
-                async with self._scans.hold(self._backend.group_at(start)):
-                    return await self._scan(start, end, limit, size, checked_tag(tag), stale, *options)
-            case ["boundaries", bytes(first), bytes(last)]:
+                return await self.run(write)
+            case Scan():
+                async with self._scans.hold(self._backend.group_at(request.start)):
+                    return await self._scan(request)
+            case Boundaries(first, last):
                 return await self._backend.boundaries(first, last)
-            case ["snapshot", *rest]:
-                return await self._snapshot(rest)
-            case ["keys", int(cursor), int(count), None | int() as tag]:
+            case OnSnapshot(asked):
+                await self._backend.require_current("snapshot()")
+                if isinstance(asked, ReadCalls):
+                    asked.calls = self._reads(asked.calls)
+                async with self._scans.hold("snapshot") if request.is_read else nullcontext():
+                    return await self._backend.snapshot(asked)
+            case ListKeys(cursor, count, tag):
                 async with self._scans.hold("keys"):
                     return await db.list_keys(cursor, min(max(count, 1), KEYS_MAX), tag=checked_tag(tag))
-            case ["count"]:
+            case Count():
                 return await db.count()
-            case ["clear"]:
+            case Clear():
                 return await db.clear()
-            case ["wait", list(seen)]:
-                watched = watches(seen)
+            case Wait(pairs):
+                watched = watches(pairs)
                 with self.memory.holding(WAIT_BYTES * len(watched)), self._poll(POLL_S) as poll:
                     await db.wait(watched)
                 return not poll.cancelled_caught
-            case ["retain", start, end, seconds]:
+            case Retain(start, end, seconds):
                 return await db.retain_changes(start, end, seconds)
-            case ["changes", bytes(name), start, end, None | bytes() as after, bool(follow)]:
+            case Changes(name, start, end, after, follow):
                 return await self._changes(name, start, end, after, follow)
-            # What clients send while they, or any host, are of an earlier release.
-            case ["settle", list(calls), bytes(key)] if calls:
+            case LegacySettle(calls, key) if calls:
                 made = arguments.calls(calls)
-                return await self._settle(self._backend.token(key, made[0][1], made), [])
-            case ["tx-settle", list(token)]:
-                return await self._settle(arguments.token(token), [False])  # a commit stores [None]
-            case ["tx-cancel", bytes(name)]:
+                return await self._settle(self._backend.token(key, first_key(made), made), [])
+            case LegacyTxSettle(begin):
+                return await self._settle(arguments.token(begin), [False])  # a commit stores [None]
+            case LegacyCancel(name):
                 return self.sessions.cancel(name)
-            case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
-                return await self._transactions.legacy_step(name, token, [method[3:], *rest], owned)
+            case LegacyStep():
+                return await self._transactions.legacy_step(request, owned)
         raise TypeError(UNKNOWN_REQUEST)
 
     async def begin_attempt(self, anchor: bytes, stamp: Sequence[Any]) -> None:
@@ -170,37 +202,16 @@ class Service(BaseService):
         if self._backend.peers.current and not await self._once.claim(self._once.token(anchor, stamp)):
             raise OutcomeUnknown(REPEATED)
 
-    async def _scan(
-        self,
-        start: bytes,
-        end: bytes | None,
-        limit: int,
-        size: int,
-        tag: int | None,
-        stale: bool,
-        reverse: object = False,
-        values: object = True,
-    ) -> Page:
-        start, limit, size = (
-            check_span(start, end, limit),
-            min(limit, KEYS_MAX),
-            min(max(size, 0), PAGE_BYTES),
-        )
+    async def _scan(self, scan: Scan) -> Page:
+        start, end, tag = check_span(scan.start, scan.end, scan.limit), scan.end, checked_tag(scan.tag)
+        limit, size = min(scan.limit, KEYS_MAX), min(max(scan.max_bytes, 0), PAGE_BYTES)
         if not limit or (end is not None and end <= start):
             return await self._db.scan_page(start, end, limit=0)
         return await self._backend.scan_page(
-            start, end, limit, size, tag, stale, reverse=bool(reverse), values=bool(values)
+            start, end, limit, size, tag, scan.stale, reverse=bool(scan.reverse), values=bool(scan.values)
         )
 
-    async def _snapshot(self, request: list[Any]) -> Any:
-        await self._backend.require_current("snapshot()")
-        match request:
-            case ["calls", *place, list(calls)]:
-                request = ["calls", *place, self._reads(calls)]
-        async with self._scans.hold("snapshot") if is_read(["snapshot", *request]) else nullcontext():
-            return await self._backend.snapshot(request)
-
-    def _reads(self, calls: list[Any]) -> list[Call]:
+    def _reads(self, calls: Sequence[Any]) -> list[Call]:
         made = self._arguments.calls(calls)
         if self._backend.catalog.writes(made):
             raise ValueError("a function is read_only in the client but not on the host")
@@ -217,11 +228,11 @@ class Service(BaseService):
 
     # --- transactions -----------------------------------------------------------------------------
 
-    async def _forward(self, owner: str, step: list[Any]) -> Any:
+    async def _forward(self, owner: str, step: Relayed) -> Any:
         if owner not in self._db.peers():
             raise HostUnreachable(f"the transaction's host {owner!r:.100} is not in this cluster")
         try:
-            return wire.result_of(await self._host.call(owner, STEP, dumps(step)))
+            return wire.result_of(await self._host.call(owner, STEP, dumps(step.encode())))
         except ClusterMismatch as error:
             raise HostUnreachable(str(error)) from None
 
@@ -230,9 +241,10 @@ class Service(BaseService):
         try:
             with self.memory.holding(len(body)):
                 await memory.admit(running, DECODED_FACTOR * len(body))
-            (name, attempt, step), size = await self.decode(body)
+            relayed, size = await self.decode(body, _RELAYED)
             with self.memory.holding(size):
-                return dumps([None, await self._transactions.step(name, attempt, step, None)])
+                result = await self._transactions.step(relayed.name, relayed.attempt, relayed.step, None)
+                return dumps([None, result])
         except wire.REPORTED as error:
             return wire.encode_error(error)
         finally:
@@ -244,7 +256,7 @@ class Service(BaseService):
             with self._poll(wire.HOLD_S):
                 await trio.Event().wait()
         except trio.Cancelled:
-            self._backend.tasks.try_soon(self.run, ["tx", owner, name[:16], None, "cancel"])
+            self._backend.tasks.try_soon(self.run, Tx(owner, name[:NAME_BYTES], None, CancelStep()))
             raise
         return True
 

@@ -1,0 +1,76 @@
+"""The requests of `connect_cluster`, and their replies."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from multiraft.records import Record
+from multiraft.remote.messages import Message
+
+PAIRS_MAX: Final = 4096
+
+
+class _AtKey(Message):
+    key: bytes
+
+    def _key(self) -> bytes:
+        return self.key
+
+
+class Propose(_AtKey, method="propose"):
+    data: Any
+    idempotency_key: Any
+
+
+class ProposeMany(Message, method="propose_many"):
+    pairs: Sequence[tuple[bytes, bytes]]
+
+    def is_valid(self) -> bool:
+        return 0 < len(self.pairs) <= PAIRS_MAX
+
+    def _key(self) -> bytes:
+        return self.pairs[0][0]
+
+
+class Query(_AtKey, method="query"):
+    request: Any
+    stale: bool
+    is_read = True
+
+
+class QueryPart(_AtKey, method="part"):
+    request: Any
+    is_read = True
+
+
+class FindEnd(_AtKey, method="end"): ...
+
+
+class Entries(Message, method="entries"):
+    key: bytes
+    after: int
+    group: int | None
+    is_read = is_poll = True
+
+    def is_valid(self) -> bool:
+        return 0 < self.after < 1 << 63
+
+
+class CreateRange(Message, method="create_range"):
+    start: bytes
+    end: bytes | None
+
+
+class DropRange(Message, method="drop_range"):
+    start: bytes
+    force: bool
+
+
+class Located(Record):
+    """A result, with its key's range and that range's leader if they are known."""
+
+    result: Any
+    start: bytes | None = None
+    end: bytes | None = None
+    leader: str | None = None

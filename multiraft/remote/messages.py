@@ -1,0 +1,88 @@
+"""What links and connections need to know of any request, and the messages that every service has."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypedDict
+
+from multiraft.records import Record
+
+
+class Message(Record):
+    """A client's request. docs/client-protocol.md describes each."""
+
+    is_poll = False
+    is_cancellable = False
+    """The host stops retrying it when it hears that the caller has left."""
+
+    @property
+    def is_read(self) -> bool:
+        """Whether it can run again if its reply has to wait for memory."""
+        return False
+
+    @property
+    def is_write(self) -> bool:
+        """Whether it counts when leaders follow their writers."""
+        return False
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether any replica can answer it."""
+        return getattr(self, "stale", False)
+
+    def routing_key(self) -> bytes | None:
+        """The key whose leader serves it best, if there is one. Its lists need not be valid."""
+        try:
+            key = self._key()
+        except (LookupError, TypeError, ValueError):
+            return None
+        return key if isinstance(key, bytes) else None
+
+    def _key(self) -> object:
+        return None
+
+
+class Ping(Message, method="ping"): ...
+
+
+class Greet(Message, method="hello"): ...
+
+
+class Cancel(Message, method="cancel"):
+    id: int
+
+
+class AskForHints(Message, method="hints"):
+    mode: str
+    dialled: str
+    ends: Sequence[Any]
+    """The host's end of the connection and the client's, as the client sees them."""
+
+    def is_valid(self) -> bool:
+        match self.ends:
+            case [[str(), _], [str(), _]]:
+                return self.mode in ("auto", "always", "hinted")
+        return False
+
+
+class Hello(TypedDict, total=False):
+    """The reply to `Greet`. Hosts of earlier releases lack fields."""
+
+    cluster: str
+    host: str
+    address: str | None
+    now_ms: int
+    request_bytes: int
+    current: bool
+    ready: bool
+    trouble: str | None
+    proposal_bytes: int
+
+
+class Hint(Record):
+    """The client address of the leader of some keys. None means the host that the client has dialled."""
+
+    start: bytes
+    end: bytes | None
+    address: str | None
+    has_replica: Any = None
