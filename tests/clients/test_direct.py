@@ -29,7 +29,7 @@ class Stage:
         self.network, real = Network(fleet, monkeypatch), Connection.reply
 
         def reply(connection, request, *rest):
-            method, *arguments = request.message or ["ping"]
+            method, *arguments = request.message.encode() or ["ping"]
             is_recheck = method == "read" and arguments[2] and arguments[0][0][0] == VERSION
             if method not in ("hello", "hints", "ping", "boundaries") and not is_recheck:
                 self.served[connection._service.guide.host.address] += 1
