@@ -15,6 +15,8 @@ from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
+from multiraft.backoff import pause_after
+
 CLUSTER_HEADER: Final = "Multiraft-Cluster"
 """In a request, the identity that the client expects. In the response, the host's."""
 ANY_CLUSTER: Final = "*"
@@ -156,4 +158,4 @@ class Failover:
     def pause_s(self, failures: int) -> float:
         """How long a call waits after so many failures: not at all until it has tried every host."""
         rounds, rest = divmod(failures, len(self.hosts))
-        return 0 if rest else min(PAUSE_S_MIN * (1 << min(rounds - 1, 10)), PAUSE_S_MAX)
+        return 0 if rest else pause_after(rounds, PAUSE_S_MIN, PAUSE_S_MAX)
