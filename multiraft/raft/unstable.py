@@ -79,11 +79,6 @@ class Unstable:
     # --- handing out -----------------------------------------------------------------------
 
     @property
-    def has_fresh(self) -> bool:
-        """Whether there are entries that were not handed out yet."""
-        return len(self.runs) > self.in_progress
-
-    @property
     def fresh_snapshot(self) -> Snapshot | None:
         return None if self.snapshot_in_progress else self.snapshot
 

@@ -80,7 +80,7 @@ def test_a_snapshot_and_entries_are_accepted_together() -> None:
     fresh.append(made.fresh_snapshot)
     assert fresh == [SNAPSHOT, None]
     assert made.snapshot is SNAPSHOT
-    assert not made.has_fresh
+    assert len(made.runs) == made.in_progress
 
 
 @pytest.mark.parametrize(

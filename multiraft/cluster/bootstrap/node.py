@@ -60,8 +60,7 @@ class Node:
         self._unfit: Callable[[], str | None] = lambda: None
         self.is_new = not host.groups
         """Whether the host started without any group."""
-        self.initial_spans = spans = dict[GroupId, KeyRange]()
-        """Key ranges of the groups at startup, with a `PeersConfig`. Complete once the node is ready."""
+        spans = dict[GroupId, KeyRange]()  # of the groups at startup, with a `PeersConfig`
         peers = config if isinstance(config, PeersConfig) else None
         home = Home(host, peers.state if peers else None, joins=bool(config.join))
         request = DirectoryRequest() if peers else None
