@@ -10,8 +10,8 @@ from typing import Any
 
 def lazy_names(
     package: str, modules: Mapping[str, str]
-) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
-    """Return a package's `__getattr__` and `__dir__`.
+) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
+    """Return a package's `__getattr__`, its `__dir__`, and the names.
 
     Args:
         modules: For each module, its names, separated by spaces. A leading dot means the package.
@@ -25,4 +25,4 @@ def lazy_names(
         known[name] = getattr(import_module(homes[name], package), name)
         return known[name]
 
-    return __getattr__, lambda: sorted({*known, *homes})
+    return __getattr__, lambda: sorted({*known, *homes}), sorted(homes)

@@ -39,7 +39,7 @@ from multiraft.remote.settings import Remote, configure
 if TYPE_CHECKING:
     from multiraft.aio.embedded import Cluster, Group, Host, open_cluster, open_database, open_host
 else:
-    __getattr__, __dir__ = lazy_names(
+    __getattr__, __dir__, _ = lazy_names(
         __name__, {".embedded": "Cluster Group Host open_cluster open_database open_host"}
     )
 

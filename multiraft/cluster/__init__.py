@@ -8,24 +8,6 @@ from typing import TYPE_CHECKING
 
 from multiraft.lazy import lazy_names
 
-__all__ = [
-    "FIRST_GROUP",
-    "GROUPS_MAX",
-    "BootstrapState",
-    "Cluster",
-    "ClusterClient",
-    "ClusterConfig",
-    "Dismissed",
-    "NoSuchRange",
-    "Node",
-    "PeersConfig",
-    "Ranges",
-    "Site",
-    "connect_cluster",
-    "open_cluster",
-    "open_node",
-]
-
 if TYPE_CHECKING:
     from multiraft.cluster.bootstrap.dismissal import Dismissed as Dismissed
     from multiraft.cluster.bootstrap.node import Node as Node
@@ -43,7 +25,7 @@ if TYPE_CHECKING:
     from multiraft.cluster.open import open_node as open_node
     from multiraft.errors import NoSuchRange as NoSuchRange
 else:
-    __getattr__, __dir__ = lazy_names(
+    __getattr__, __dir__, __all__ = lazy_names(
         __name__,
         {
             "multiraft.errors": "NoSuchRange",

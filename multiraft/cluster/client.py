@@ -13,23 +13,13 @@ from typing import Any, Final
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
+from multiraft.cluster import requests
 from multiraft.cluster.model.arguments import (
     check_bytes,
     check_group,
     check_range,
     checked_pairs,
     raw_idempotency_key,
-)
-from multiraft.cluster.requests import (
-    CreateRange,
-    DropRange,
-    Entries,
-    FindEnd,
-    Located,
-    Propose,
-    ProposeMany,
-    Query,
-    QueryPart,
 )
 from multiraft.cluster.scans import Part, Parts
 from multiraft.config import TlsConfig
@@ -79,7 +69,7 @@ def for_cluster(remote: Remote) -> Remote:
 
 
 def cluster_hosts(remote: Remote, driver: Driver) -> Hosts:
-    return Hosts(remote, driver, FindEnd)
+    return Hosts(remote, driver, requests.FindEnd)
 
 
 @asynccontextmanager
@@ -111,8 +101,8 @@ class ClusterClient:
         check_bytes(key)
         check_bytes(data, "a proposal")
         if idempotency_key is None:
-            return self._result(await self._send_once(Propose(key, data, None)))
-        request = Propose(key, data, raw_idempotency_key(idempotency_key))
+            return self._result(await self._send_once(requests.Propose(key, data, None)))
+        request = requests.Propose(key, data, raw_idempotency_key(idempotency_key))
         return self._result(await self._hosts().resend(request, is_idempotent=True))
 
     async def propose_many(self, proposals: Iterable[tuple[bytes, bytes]]) -> list[Any]:
@@ -122,17 +112,19 @@ class ClusterClient:
         """
         results = []
         for window in _windows(checked_pairs(proposals)):
-            results += self._result(await self._send_once(ProposeMany(window)))
+            results += self._result(await self._send_once(requests.ProposeMany(window)))
         return results
 
     async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
         """Query the range that owns `key`: linearizably, or from the nearest replica if `stale`."""
         check_bytes(key)
-        return self._result(await self._hosts().repeat(Query(key, request, bool(stale))))
+        return self._result(await self._hosts().repeat(requests.Query(key, request, bool(stale))))
 
     def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range from `start` to `end`. `request` may be a function of each part's bounds."""
-        return Parts(self._ask_range, lambda key: self._hosts().repeat(FindEnd(key)), start, end, request)
+        return Parts(
+            self._ask_range, lambda key: self._hosts().repeat(requests.FindEnd(key)), start, end, request
+        )
 
     def entries(self, key: bytes, after: int = 0, *, group: GroupId | None = None) -> RangeEntries:
         """Iterate over the committed proposals of the range that owns `key`, in order, and wait for more."""
@@ -143,12 +135,12 @@ class ClusterClient:
     async def create_range(self, start: bytes, end: bytes | None) -> GroupId:
         """Create a range with an empty machine, unless exactly this one exists. Returns its group's id."""
         check_range(start, end)
-        return int(await self._hosts().resend(CreateRange(start, end), is_idempotent=True))
+        return int(await self._hosts().resend(requests.CreateRange(start, end), is_idempotent=True))
 
     async def drop_range(self, start: bytes, *, force: bool = False) -> None:
         """Permanently delete the range that starts at `start`. After `OutcomeUnknown`, call it again."""
         check_bytes(start)
-        await self._send_once(DropRange(start, bool(force)))  # a repeat might meet a new range there
+        await self._send_once(requests.DropRange(start, bool(force)))  # a repeat might meet a new range there
 
     def leader_of(self, key: bytes) -> str | None:
         """The listen address of the host that led the key's range at the last call on it, or None."""
@@ -156,10 +148,10 @@ class ClusterClient:
         return self._seen.leaders.get(key)
 
     async def _ask_range(self, key: bytes, request: Any) -> Any:
-        return self._result(await self._hosts().repeat(QueryPart(key, request)))
+        return self._result(await self._hosts().repeat(requests.QueryPart(key, request)))
 
     def _result(self, fields: Sequence[Any]) -> Any:
-        reply = Located.trusted(fields)
+        reply = requests.Located.trusted(fields)
         if reply.start is not None:
             self._seen.learn(reply.start, reply.end, reply.leader)
         return reply.result
@@ -187,7 +179,7 @@ class ClusterClient:
 
 class _Entries(RangeEntries):
     def __init__(self, hosts: Callable[[], Hosts], key: bytes, after: Index, group: GroupId | None) -> None:
-        super().__init__(lambda *place: hosts().repeat(Entries(*place)), key, after, group)
+        super().__init__(lambda *place: hosts().repeat(requests.Entries(*place)), key, after, group)
         self._hosts = hosts
 
     async def _checkpoint(self) -> None:

@@ -67,6 +67,9 @@ class DropRange(Message, method="drop_range"):
     force: bool
 
 
+REQUESTS: Final = (Propose, ProposeMany, Query, QueryPart, FindEnd, Entries, CreateRange, DropRange)
+
+
 class Located(Record):
     """A result, with its key's range and that range's leader if they are known."""
 

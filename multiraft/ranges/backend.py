@@ -13,7 +13,7 @@ from multiraft.ranges.backup.protocol import SnapshotRequest
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.pages import Page, PageRequest
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.transactions.transaction import Body, Catalog
 from multiraft.remote.driver import Job
@@ -91,18 +91,7 @@ class Backend(Protocol):
 
     def wait(self, seen: Sequence[Seen]) -> Awaitable[None]: ...
 
-    def scan_page(
-        self,
-        start: bytes,
-        end: bytes | None,
-        limit: int,
-        max_bytes: int,
-        tag: int | None,
-        stale: bool,
-        *,
-        reverse: bool = False,
-        values: bool = True,
-    ) -> Awaitable[Page]: ...
+    def scan_page(self, request: PageRequest) -> Awaitable[Page]: ...
 
     def boundaries(self, first: bytes, last: bytes) -> Awaitable[list[bytes]]:
         """Where ranges probably start between two keys, in order."""

@@ -23,7 +23,7 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import CURSORS, check_bytes, check_key, checked_keys
-from multiraft.ranges.model.pages import PAGE_BYTES, PAGE_ITEMS, Page, checked_span
+from multiraft.ranges.model.pages import PAGE_BYTES, PAGE_ITEMS, Page, PageRequest, checked_span
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
 from multiraft.ranges.transactions.transaction import Transaction
@@ -292,7 +292,9 @@ class Database:
         """
 
         def read(start: bytes, end: bytes | None, count: int) -> Awaitable[Page]:
-            return self._backend.scan_page(start, end, count, PAGE_BYTES, None, False, reverse=bool(reverse))
+            return self._backend.scan_page(
+                PageRequest(start, end, count, PAGE_BYTES, None, False, bool(reverse))
+            )
 
         return Scan(read, *checked_span(start, end, limit), reverse, limit)
 
@@ -334,7 +336,7 @@ class Database:
             raise TypeError(f"max_bytes must be a number, not {type(max_bytes).__name__}")
         if not limit or (end is not None and end <= start):
             return Page([], start if end is None or start < end else end, 0)
-        return await self._backend.scan_page(start, end, limit, max_bytes, tag, stale)
+        return await self._backend.scan_page(PageRequest(start, end, limit, max_bytes, tag, bool(stale)))
 
     async def list_keys(
         self, cursor: int = 0, count: int = 1000, *, tag: int | None = None

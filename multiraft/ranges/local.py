@@ -15,14 +15,12 @@ from multiraft.ranges.backend import Flag, LockWaiters, TrioFlag
 from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
-from multiraft.ranges.backup.protocol import SnapshotRequest
 from multiraft.ranges.backup.snapshots import SnapshotPins, Snapshots
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.model.calls import ReadBody, Seen, first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.outcomes import code_of, error_of
-from multiraft.ranges.model.pages import Page
 from multiraft.ranges.model.tokens import IdempotencyKey, Token
 from multiraft.ranges.pipeline import Pipeline
 from multiraft.ranges.reads.listing import Listing
@@ -65,6 +63,11 @@ class LocalBackend:
         self.listing, self.lock_waiters = Listing(sender), LockWaiters()
         polls = LongPolls(sender.replicas)
         self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)
+        # The methods of `Backend` that one of the parts has as it is.
+        self.check_open, self.require_current = self.tasks.check_open, self.peers.require_current
+        self.wait, self.retain_changes = self.waiting.wait, self.feeds.retain
+        self.scan_page, self.snapshot = partial(read_page, sender), self.snapshots.serve
+        self.list_keys, self.count, self.clear = self.listing.keys, self.listing.count, self.listing.clear
         # Through these, `Database` and its proxies reach modules that a client must not load.
         self.local, self.steps, self.pipeline = self, Steps, partial(Pipeline, sender)
         self.write_backup = partial(write_backup, self.backups.serve)
@@ -97,14 +100,8 @@ class LocalBackend:
         self.tasks.check_open()
         self.tasks.try_soon(job)
 
-    def check_open(self) -> None:
-        self.tasks.check_open()
-
     def flag(self) -> Flag:
         return TrioFlag()
-
-    def require_current(self, what: str) -> Awaitable[None]:
-        return self.peers.require_current(what)
 
     async def read(self, call: Call, stale: bool) -> Sequence[Any]:
         if not stale:
@@ -135,45 +132,11 @@ class LocalBackend:
             await self.peers.is_upgraded()
         return await self.coordinator.transact(body, None if key is None else self.token(key, None, digest))
 
-    def wait(self, seen: Sequence[Seen]) -> Awaitable[None]:
-        return self.waiting.wait(seen)
-
-    def scan_page(
-        self,
-        start: bytes,
-        end: bytes | None,
-        limit: int,
-        max_bytes: int,
-        tag: int | None,
-        stale: bool,
-        *,
-        reverse: bool = False,
-        values: bool = True,
-    ) -> Awaitable[Page]:
-        return read_page(
-            self.sender, start, end, limit, max_bytes, tag=tag, stale=stale, reverse=reverse, values=values
-        )
-
     async def boundaries(self, first: bytes, last: bytes) -> list[bytes]:
         return [
             start
             for _, start, _ in islice(self.sender.router.ranges.cut(first, last + b"\0"), 1, BOUNDARIES_MAX)
         ]
-
-    def snapshot(self, request: SnapshotRequest) -> Awaitable[Any]:
-        return self.snapshots.serve(request)
-
-    def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]:
-        return self.listing.keys(cursor, count, tag)
-
-    def count(self) -> Awaitable[int]:
-        return self.listing.count()
-
-    def clear(self) -> Awaitable[None]:
-        return self.listing.clear()
-
-    def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> Awaitable[None]:
-        return self.feeds.retain(start, end, seconds)
 
     def changes(self, start: bytes, end: bytes | None, after: bytes | None, follow: bool) -> Feed:
         return Feed(self.feeds, start, end, after, follow)

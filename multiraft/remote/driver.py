@@ -83,12 +83,7 @@ class DriverFlag:
     async def wait(self, seconds: float = math.inf, *, shield: bool = False) -> bool:  # noqa: ARG002
         if not self._is_set:
             signal = self._signal = self._driver.signal()
-            cancel = None if seconds == math.inf else self._driver.later(seconds, lambda: wake(signal))
-            try:
-                await signal
-            finally:
-                if cancel is not None:
-                    cancel()
+            await (signal if seconds == math.inf else sleep(self._driver, seconds, signal))
         return self._is_set
 
 

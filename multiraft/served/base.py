@@ -31,7 +31,7 @@ Sessions = set[Any]
 
 
 class BaseService(ABC):
-    requests: Decoder
+    decoder: Decoder
     """Of its own requests, and those that are `COMMON`."""
 
     def __init__(
@@ -53,7 +53,7 @@ class BaseService(ABC):
     def decode_now(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
         """Return a request's record, and an estimate of its memory. Raises: TypeError."""
         array, size = wire.decode_request(body)
-        return (decoder or self.requests).decode(array), size
+        return (decoder or self.decoder).decode(array), size
 
     async def decode(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
         if len(body) <= wire.INLINE_BYTES_MAX:

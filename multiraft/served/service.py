@@ -12,19 +12,8 @@ import trio
 from quart import Response
 
 from multiraft.admin.web import HttpApp
-from multiraft.cluster import Node
+from multiraft.cluster import Node, requests
 from multiraft.cluster.model.arguments import check_range
-from multiraft.cluster.requests import (
-    CreateRange,
-    DropRange,
-    Entries,
-    FindEnd,
-    Located,
-    Propose,
-    ProposeMany,
-    Query,
-    QueryPart,
-)
 from multiraft.cluster.routing.parts import ask_range, probable_end
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
@@ -67,9 +56,7 @@ async def serving_cluster(
 
 
 class ClusterService(BaseService):
-    requests = Decoder(
-        *COMMON, Propose, ProposeMany, Query, QueryPart, FindEnd, Entries, CreateRange, DropRange
-    )
+    decoder = Decoder(*COMMON, *requests.REQUESTS)
 
     async def run(self, request: Message, _owned: object = None, /) -> Any:
         try:
@@ -87,28 +74,28 @@ class ClusterService(BaseService):
     async def _run(self, request: Message) -> Any:
         cluster = self._node.cluster
         match request:
-            case Propose(key, data, idempotency_key):
+            case requests.Propose(key, data, idempotency_key):
                 return self._located(key, await cluster.propose(key, data, idempotency_key=idempotency_key))
-            case Query(key, asked, stale):
+            case requests.Query(key, asked, stale):
                 return self._located(key, await cluster.query(key, asked, stale=stale))
-            case ProposeMany(pairs):
+            case requests.ProposeMany(pairs):
                 results = await self._propose_many(pairs)
                 return self._located(pairs[0][0], results)
-            case QueryPart(key, asked):
+            case requests.QueryPart(key, asked):
                 return self._located(key, await ask_range(cluster.router, key, asked))
-            case FindEnd(key):
+            case requests.FindEnd(key):
                 return await probable_end(cluster.router, key)
-            case Entries(key, after, group):
+            case requests.Entries(key, after, group):
                 with self.memory.holding(WAIT_BYTES), self._poll(inf):
                     return await cluster.tailing.poll(key, after, group)
                 raise HostClosed("the host is closing")
-            case CreateRange(start, end):
+            case requests.CreateRange(start, end):
                 check_range(start, end)
                 log.info(
                     "client call", call="create_range", start=_shown(start), end=_shown(end), by=CLIENT.get()
                 )
                 return await cluster.create_range(start, end)
-            case DropRange(start, force):
+            case requests.DropRange(start, force):
                 log.info("client call", call="drop_range", start=_shown(start), force=force, by=CLIENT.get())
                 return await cluster.drop_range(start, force=force)
             case Greet():
@@ -127,8 +114,10 @@ class ClusterService(BaseService):
     def _located(self, key: bytes, result: object) -> list[object]:
         cluster = self._node.cluster
         if (row := cluster.router.find(key)) is None:
-            return Located(result).encode()
-        return Located(result, row.key_range.start, row.key_range.end, cluster.leader_of(key)).encode()
+            return requests.Located(result).encode()
+        return requests.Located(
+            result, row.key_range.start, row.key_range.end, cluster.leader_of(key)
+        ).encode()
 
 
 def _shown(key: bytes | None) -> str | None:

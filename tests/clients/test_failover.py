@@ -215,7 +215,7 @@ async def test_malformed_requests_get_errors(tmp_path):
         ]:
             for mutated in mutations(request):
                 with suppress(*wire.REPORTED):
-                    await service.run(service.requests.decode(mutated))
+                    await service.run(service.decoder.decode(mutated))
         assert await local.batch([(add, b"b", 1), (add, b"z", 1)]) == [1, 1]
 
 

@@ -73,7 +73,7 @@ def test_keys_that_wait_for_a_recheck_are_bounded(monkeypatch):
 def test_any_request_has_a_key_or_none():
     def key_of(array):
         try:
-            request = Service.requests.decode(array)
+            request = Service.decoder.decode(array)
         except TypeError:
             return None
         return request.routing_key()

@@ -66,12 +66,12 @@ CLUSTER = [
 @pytest.mark.parametrize(("service", "rows"), [(Service, DATABASE), (ClusterService, CLUSTER)])
 def test_each_request_keeps_its_array_its_key_and_its_kind(service, rows):
     for array, key, *kinds in rows:
-        request = service.requests.decode(copied(array))
+        request = service.decoder.decode(copied(array))
         assert request.encode() == array
         assert request.routing_key() == key, array
         assert {each for each in (READ, WRITE, POLL, STALE) if getattr(request, each)} == {*kinds}, array
         with pytest.raises(TypeError):
-            service.requests.decode([*copied(array), 1, 2, 3])
+            service.decoder.decode([*copied(array), 1, 2, 3])
 
 
 @pytest.mark.parametrize(
@@ -99,4 +99,4 @@ def test_each_request_keeps_its_array_its_key_and_its_kind(service, rows):
 )
 def test_a_malformed_request_is_refused_before_it_runs(array):
     with pytest.raises(TypeError, match="unknown method, or an argument"):
-        Service.requests.decode(array)
+        Service.decoder.decode(array)

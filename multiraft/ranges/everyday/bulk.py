@@ -17,7 +17,7 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import PUT
 from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import check_bytes, check_key
-from multiraft.ranges.model.pages import PAGE_BYTES, rest_of
+from multiraft.ranges.model.pages import PAGE_BYTES, PageRequest, rest_of
 
 WINDOW_KEYS: Final = 8192
 WINDOW_BYTES: Final = 4 << 20
@@ -101,9 +101,8 @@ class Bulk:
         span, count = (start, end) if end is None or start < end else None, 0
         while span is not None:
             with self._partly():
-                page = await self._backend.scan_page(
-                    *span, WINDOW_KEYS, PAGE_BYTES, None, False, values=False
-                )
+                request = PageRequest(*span, WINDOW_KEYS, PAGE_BYTES, None, False, values=False)
+                page = await self._backend.scan_page(request)
                 keys = [key for key, _ in page.items]
                 await self._run([*batches(dict.fromkeys(keys), keys, ())])
             span, count = rest_of(span, page, False), count + len(keys)

@@ -18,8 +18,9 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import MOVED, Rejected, error_of
+from multiraft.ranges.model.pages import PageRequest
 from multiraft.ranges.reads import listing
-from multiraft.ranges.reads.scans import PageRequest, page_here
+from multiraft.ranges.reads.scans import page_here
 from multiraft.ranges.requests import legacy as client
 from multiraft.ranges.requests.modes import STALE, WAITING
 from multiraft.ranges.requests.replica import NotHere, reachable
@@ -97,7 +98,7 @@ async def _scan(
     sender: Sender, group: Group, start: bytes, end: bytes | None, limit: int, room: int, _: int, stale: bool
 ) -> bytes:
     try:
-        request = PageRequest(start or FIRST_KEY, end, limit, room, STRING, stale, b"")
+        request = PageRequest(start or FIRST_KEY, end, limit, room, STRING, stale)
         items, following, _ = await page_here(sender.replicas, group, request, STALE if stale else WAITING)
     except (*ELSEWHERE, Rejected):
         return dumps(None)

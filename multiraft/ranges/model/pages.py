@@ -8,9 +8,26 @@ from typing import Any, Final, NamedTuple
 from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import FIRST_KEY, check_bytes
 from multiraft.ranges.model.spans import Span
+from multiraft.records import Record
 
 PAGE_ITEMS: Final = 1000
 PAGE_BYTES: Final = 1 << 20
+
+
+class PageRequest(Record):
+    start: bytes
+    end: bytes | None
+    limit: int
+    max_bytes: int
+    tag: int | None
+    stale: bool
+    reverse: Any = False
+    values: Any = True
+
+    @property
+    def feature(self) -> str | None:
+        """What it needs that hosts of earlier releases lack."""
+        return "a reverse scan" if self.reverse else None if self.values else "a scan of keys"
 
 
 class Page(NamedTuple):

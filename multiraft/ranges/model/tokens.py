@@ -17,12 +17,12 @@ from uuid import UUID
 import attrs
 import cbor2
 
+from multiraft.cluster.model.arguments import raw_idempotency_key
 from multiraft.ranges.model.limits import check_bytes
 from multiraft.values import dumps, loads
 
 IdempotencyKey = bytes | str | UUID
 
-KEY_BYTES_MAX: Final = 256
 _UUID7: Final = re.compile(rb"(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?7[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
 _UUID7_SINCE_MS: Final = 1_700_000_000_000
 _UUID7_AHEAD_MS: Final = 86_400_000
@@ -62,11 +62,7 @@ def make_token(
     key: IdempotencyKey, anchor: bytes | None, arguments: object, now: int, keep_s: float
 ) -> Token:
     """Without an `anchor`, the key's own hash is the anchor. Raises: TypeError, ValueError."""
-    if not isinstance(key, (bytes, str, UUID)):
-        raise TypeError(f"an idempotency key must be bytes, a string or a UUID, not {type(key).__name__}")
-    raw = check_bytes(key, "a key") if isinstance(key, bytes) else str(key).encode()
-    if not 0 < len(raw) <= KEY_BYTES_MAX:
-        raise ValueError(f"an idempotency key must have 1 to {KEY_BYTES_MAX} bytes, not {len(raw)}")
+    raw = check_bytes(raw_idempotency_key(key), "a key")
     text = raw.hex().encode() if len(raw) == 16 else raw
     issued = int(text.replace(b"-", b"")[:12], 16) if _UUID7.fullmatch(text) else 0
     if not _UUID7_SINCE_MS <= issued <= now + _UUID7_AHEAD_MS:

@@ -13,68 +13,48 @@ from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import FIRST_KEY, key_before
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import SLOW, Rejected
-from multiraft.ranges.model.pages import PAGE_BYTES, Page, decode_page
+from multiraft.ranges.model.pages import Page, PageRequest, decode_page
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.requests.modes import Mode, mode_of
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import KEY_AT, Head
-from multiraft.records import Record
 
 SCAN: Final = "ranges-scan"
+AGE_AT: Final = 6
+"""Where its arguments have the reader's age among the fields of `PageRequest`."""
 UNSENT_SHARE: Final = 16
 """A value that is read but not sent counts for this fraction of its size."""
 
 
-class PageRequest(Record):
-    start: bytes
-    end: bytes | None
-    limit: int
-    max_bytes: int
-    tag: int | None
-    stale: bool
-    age: bytes
-    reverse: bool = False
-    values: bool = True
-
-    def key(self) -> bytes:
-        """One in the range that has the page."""
-        return key_before(self.end) if self.reverse else self.start
-
-
-async def read_page(
-    sender: Sender,
-    start: bytes,
-    end: bytes | None,
-    limit: int,
-    max_bytes: int = PAGE_BYTES,
-    *,
-    tag: int | None = None,
-    stale: bool = False,
-    age: bytes = b"",
-    reverse: bool = False,
-    values: bool = True,
-) -> Page:
-    request = PageRequest(start, end, limit, max_bytes, tag, stale, b"", reverse, values)
-    if reverse or not values:
-        await sender.peers.require_current("a reverse scan" if reverse else "a scan of keys")
-    if (key := request.key()) < start:
+async def read_page(sender: Sender, request: PageRequest, age: bytes = b"") -> Page:
+    start, stale = request.start, request.stale
+    if request.feature is not None:
+        await sender.peers.require_current(request.feature)
+    if (key := _key_of(request)) < start:
         return Page([], start, 0)
     if sender.peers.older if stale else not await sender.peers.is_upgraded():
-        return Page(*await sender.legacy.page(start, end, limit, max_bytes, stale=stale), 0)
-    retry = Retry()
+        return Page(
+            *await sender.legacy.page(start, request.end, request.limit, request.max_bytes, stale=stale), 0
+        )
+    fields, queued, retry = request.encode(), b"", Retry()
     while True:
-        answer = await sender.router.at_key(key, SCAN, request.encode(), again=True, stale=stale)
+        arguments = [*fields[:AGE_AT], queued, *fields[AGE_AT:]]
+        answer = await sender.router.at_key(key, SCAN, arguments, again=True, stale=stale)
         if len(answer) > 1:
             return decode_page(answer)
         sender.proposer.check_retry(retry, start, *answer[0])
-        request.age = age or sender.proposer.new_id()
+        queued = age or sender.proposer.new_id()
+
+
+def _key_of(request: PageRequest) -> bytes:
+    return key_before(request.end) if request.reverse else request.start
 
 
 async def serve_page(replicas: Replicas, group: Group, *arguments: Any) -> list[Any]:
-    request = PageRequest(*arguments)
-    return [*await page_here(replicas, group, request, mode_of(request.age, request.stale))]
+    request = PageRequest(*arguments[:AGE_AT], *arguments[AGE_AT + 1 :])
+    return [*await page_here(replicas, group, request, mode_of(arguments[AGE_AT], request.stale))]
 
 
 async def page_here(replicas: Replicas, group: Group, request: PageRequest, mode: Mode) -> Page:
@@ -86,7 +66,7 @@ async def page_here(replicas: Replicas, group: Group, request: PageRequest, mode
         return await replicas.tasks.in_thread(job, group.id)
 
     footprint = Footprint(spans=[(request.start, request.end, False)])
-    return await replicas.consistently(group, request.key(), footprint, mode, read)
+    return await replicas.consistently(group, _key_of(request), footprint, mode, read)
 
 
 def _backwards(pinned: Keyspace, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Head]]:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from multiraft.ranges.backup.protocol import PinRead, SnapshotRequest
 from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call, Check
+from multiraft.ranges.model.pages import PageRequest
 from multiraft.records import Record
 from multiraft.remote.messages import Message
 
@@ -44,15 +45,7 @@ class Write(_Calls, method="write"):
         return self.name[2] if type(self.name) is list and len(self.name) == 3 else super()._key()
 
 
-class Scan(Message, method="scan"):
-    start: bytes
-    end: bytes | None
-    limit: int
-    max_bytes: int
-    tag: int | None
-    stale: bool
-    reverse: Any = False
-    values: Any = True
+class Scan(PageRequest, Message, method="scan"):
     is_read = True
 
     def _key(self) -> bytes:

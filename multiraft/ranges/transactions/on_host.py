@@ -19,7 +19,7 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, VERSION
 from multiraft.ranges.model.limits import key_before
 from multiraft.ranges.model.outcomes import error_of
-from multiraft.ranges.model.pages import Page
+from multiraft.ranges.model.pages import PAGE_BYTES, Page, PageRequest
 from multiraft.ranges.model.previews import Preview, Previewed
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Window
@@ -65,7 +65,8 @@ class HostTransaction(Transaction):
         if self._locking is not None:
             start, end = self._scanned[-1]
             await self._locking.lock([(start, end)])
-        page = await read_page(self._sender, start, end, limit, age=self._age, reverse=reverse)
+        request = PageRequest(start, end, limit, PAGE_BYTES, None, False, reverse)
+        page = await read_page(self._sender, request, self._age)
         read = (page.end or start, end) if reverse else (start, page.end)
         self._spans.append(SeenSpan(*read, page.mark, sorted(key for key, _ in page.items)))
         self._read_requests += 1

@@ -21,28 +21,12 @@ from multiraft.ranges.model.calls import Invocation, Seen, first_key, make_call
 from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.functions import PUT, Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
-from multiraft.ranges.model.pages import Page, decode_page
+from multiraft.ranges.model.pages import Page, PageRequest, decode_page
 from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.remote import requests
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
 from multiraft.ranges.remote.client.transaction import transact
-from multiraft.ranges.remote.requests import (
-    Attempt,
-    Boundaries,
-    Changes,
-    Clear,
-    Count,
-    LegacySettle,
-    ListKeys,
-    OnSnapshot,
-    Read,
-    Retain,
-    RunOnce,
-    Scan,
-    Settle,
-    Wait,
-    Write,
-)
 from multiraft.ranges.transactions.transaction import Body
 from multiraft.remote.driver import DriverFlag, Job, TrioDriver
 from multiraft.remote.failures import TRANSIENT, Failed, uncertain
@@ -157,7 +141,7 @@ class RemoteBackend:
             raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
 
     def read(self, call: Call, stale: bool) -> Awaitable[Any]:
-        return self._hosts().repeat(Read([call], [], bool(stale)))
+        return self._hosts().repeat(requests.Read([call], [], bool(stale)))
 
     def request(
         self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
@@ -165,61 +149,51 @@ class RemoteBackend:
         hosts, watched = self._hosts(), [each.encode() for each in seen] if seen else ()
         if key is not None:
             anchor = first_key(calls) if calls else seen[0].key
-            return _keyed(hosts, anchor, Write(calls, watched, encode_key(key)))
+            return _keyed(hosts, anchor, requests.Write(calls, watched, encode_key(key)))
         if self.catalog.writes(calls):
             return _write(hosts, calls, watched, Retry(hosts))
-        return hosts.repeat(Read(calls, watched, False))
+        return hosts.repeat(requests.Read(calls, watched, False))
 
     def urgent_request(self, calls: Sequence[Call], seen: Sequence[Seen], hedge_s: float) -> Awaitable[Any]:
         hosts, watched = self._hosts(), [each.encode() for each in seen]
         retry = Retry(hosts, max(hedge_s, HEDGE_S_MIN))
         if self.catalog.writes(calls):
             return _write(hosts, calls, watched, retry)
-        return hosts.repeat(Read(calls, watched, False), retry)
+        return hosts.repeat(requests.Read(calls, watched, False), retry)
 
     def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Awaitable[Any]:
         return transact(self._hosts(), self.catalog, body, key, digest)
 
     async def wait(self, seen: Sequence[Seen]) -> None:
-        while not await self._hosts().repeat(Wait([each.encode() for each in seen])):
+        while not await self._hosts().repeat(requests.Wait([each.encode() for each in seen])):
             pass
 
-    async def scan_page(
-        self,
-        start: bytes,
-        end: bytes | None,
-        limit: int,
-        max_bytes: int,
-        tag: int | None,
-        stale: bool,
-        *,
-        reverse: bool = False,
-        values: bool = True,
-    ) -> Page:
-        if reverse or not values:
-            await self.require_current("a reverse scan" if reverse else "a scan of keys")
-        request = Scan(start, end, limit, max_bytes, tag, bool(stale), reverse, values)
-        return decode_page(await self._hosts().repeat(request))
+    async def scan_page(self, request: PageRequest) -> Page:
+        if request.feature is not None:
+            await self.require_current(request.feature)
+        return decode_page(await self._hosts().repeat(requests.Scan(**vars(request))))
 
     async def boundaries(self, first: bytes, last: bytes) -> list[bytes]:
         hosts = self._hosts()
-        return [*await hosts.repeat(Boundaries(first, last))] if hosts.remote.is_current else []
+        return [*await hosts.repeat(requests.Boundaries(first, last))] if hosts.remote.is_current else []
 
     def snapshot(self, request: SnapshotRequest) -> Awaitable[Any]:
-        return self._hosts().repeat(OnSnapshot(request))
+        return self._hosts().repeat(requests.OnSnapshot(request))
 
     async def list_keys(self, cursor: int, count: int, tag: int | None) -> tuple[int, list[bytes]]:
-        cursor, keys = await self._hosts().repeat(ListKeys(cursor, count, tag))
+        cursor, keys = await self._hosts().repeat(requests.ListKeys(cursor, count, tag))
         return cursor, keys
 
     def count(self) -> Awaitable[int]:
-        return self._hosts().repeat(Count())
+        return self._hosts().repeat(requests.Count())
 
     def clear(self) -> Awaitable[None]:
-        return _once(self._hosts(), FIRST_KEY, Clear(), is_idempotent=False)
+        return _once(self._hosts(), FIRST_KEY, requests.Clear(), is_idempotent=False)
 
     def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> Awaitable[None]:
-        return _once(self._hosts(), start[:KEY_BYTES_MAX], Retain(start, end, seconds), is_idempotent=True)
+        return _once(
+            self._hosts(), start[:KEY_BYTES_MAX], requests.Retain(start, end, seconds), is_idempotent=True
+        )
 
     def changes(self, start: bytes, end: bytes | None, after: bytes | None, follow: bool) -> _Feed:
         if after is not None:
@@ -239,21 +213,25 @@ async def _write(hosts: DatabaseHosts, calls: Sequence[Call], watched: Sequence[
             try:
                 while True:
                     try:
-                        return await hosts.send(Write(calls, watched, name), retry)
+                        return await hosts.send(requests.Write(calls, watched, name), retry)
                     except Failed as failure:
                         if failure.is_unknown:
                             raise
                         await retry.after(failure)
             except Failed as failure:
                 # Settle rather than resend: if the repeat failed, the first could still be applied later.
-                settle = LegacySettle(calls, name) if isinstance(name, bytes) else Settle(anchor, name)
+                settle = (
+                    requests.LegacySettle(calls, name)
+                    if isinstance(name, bytes)
+                    else requests.Settle(anchor, name)
+                )
                 if results := await hosts.settle(settle, failure, retry):
                     return results
             finally:
                 hosts.stamps.release(name)
 
 
-async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Write) -> Any:
+async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: requests.Write) -> Any:
     """Resend a write with the caller's key. Over POST, which a proxy can repeat, attempts are stamped."""
     retry, takes_stamps, in_doubt, has_started = Retry(hosts), True, False, False
     # Nothing can bar it. After a hinted host's silence, a repeat that fails would have an unknown outcome.
@@ -264,7 +242,9 @@ async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Write) -> Any:
                 is_stamped = takes_stamps and hosts.remote.is_current and hosts.link().frames is None
                 stamp = hosts.stamps.take(hosts.remote.clock_offset_us) if is_stamped else None
                 try:
-                    return await hosts.send(Attempt(anchor, stamp, request) if stamp else request, retry)
+                    return await hosts.send(
+                        requests.Attempt(anchor, stamp, request) if stamp else request, retry
+                    )
                 except TypeError:
                     if stamp is None:
                         raise
@@ -274,7 +254,9 @@ async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Write) -> Any:
                     if stamp is None or in_doubt:
                         await retry.after(failure)
                     else:  # the refusal may have answered one copy while another is still on its way
-                        has_started |= bool(await hosts.settle(Settle(anchor, stamp), failure, retry))
+                        has_started |= bool(
+                            await hosts.settle(requests.Settle(anchor, stamp), failure, retry)
+                        )
                 finally:
                     hosts.stamps.release(stamp)
     except Exception as error:
@@ -283,7 +265,9 @@ async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: Write) -> Any:
         raise
 
 
-async def _once(hosts: DatabaseHosts, anchor: bytes, request: Clear | Retain, *, is_idempotent: bool) -> None:
+async def _once(
+    hosts: DatabaseHosts, anchor: bytes, request: requests.Clear | requests.Retain, *, is_idempotent: bool
+) -> None:
     """Run a request that is not atomic, so that no late copy of it can start afterwards."""
     if not hosts.remote.is_current:
         await hosts.resend(request, is_idempotent=is_idempotent)
@@ -293,9 +277,9 @@ async def _once(hosts: DatabaseHosts, anchor: bytes, request: Clear | Retain, *,
         stamp = hosts.stamps.take(hosts.remote.clock_offset_us)
         try:
             try:
-                await hosts.send(RunOnce(anchor, stamp, request), retry)
+                await hosts.send(requests.RunOnce(anchor, stamp, request), retry)
             except Failed as failure:
-                has_started = await hosts.settle(Settle(anchor, stamp), failure, retry)
+                has_started = await hosts.settle(requests.Settle(anchor, stamp), failure, retry)
                 in_doubt |= bool(has_started) and failure.is_unknown
                 if in_doubt and not is_idempotent:
                     raise failure.error from None
@@ -321,7 +305,7 @@ class _Feed:
         follow: bool,
     ) -> None:
         self._hosts, self._cursor, self._follow = hosts, after, follow
-        self._request = partial(Changes, os.urandom(16), start, end)
+        self._request = partial(requests.Changes, os.urandom(16), start, end)
         self._interrupt: Callable[[], None] = lambda: None
         self._is_reading = self._has_ended = False
 

@@ -15,30 +15,9 @@ from multiraft.ranges.model.limits import KEY_BYTES_MAX
 from multiraft.ranges.model.pages import Page, decode_page
 from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.remote import requests
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
-from multiraft.ranges.remote.requests import (
-    NAME_BYTES,
-    Begin,
-    CancelStep,
-    EndReply,
-    EndStep,
-    Hold,
-    LegacyCancel,
-    LegacyEnd,
-    LegacyRead,
-    LegacyScan,
-    LegacyStep,
-    LegacyTxSettle,
-    PreviewStep,
-    ReadStep,
-    ScanStep,
-    Settle,
-    Stamp,
-    Step,
-    StepReply,
-    Tx,
-)
 from multiraft.ranges.transactions.transaction import Body, Catalog, Transaction
 from multiraft.remote import wire
 from multiraft.remote.driver import Semaphore
@@ -59,7 +38,7 @@ async def transact(
         while True:
             async with hosts.transactions:
                 link = await _greeted(hosts, retry)
-                session = _kind_for(link)(hosts, link, retry, Begin(raw, None, digest))
+                session = _kind_for(link)(hosts, link, retry, requests.Begin(raw, None, digest))
                 try:
                     return await session.run(catalog, body)
                 except Failed as failure:
@@ -93,20 +72,20 @@ def _kind_for(link: Link) -> type[_Session]:
 class _Session:
     """The attempts on one host."""
 
-    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, begin: Begin) -> None:
+    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, begin: requests.Begin) -> None:
         self.result: Any = None
-        self.stamp: Stamp | None = None
+        self.stamp: requests.Stamp | None = None
         self.is_committing = self._has_sent = self.is_bound = False
         self._began_at = time.monotonic()
-        self._last_end: EndReply | None = None
+        self._last_end: requests.EndReply | None = None
         self.hosts, self._link, self._retry = hosts, link, retry
         self._begin, self._has_key = begin, begin.key is not None
-        self._owner, self._name = (link.hello or {}).get("host", ""), os.urandom(NAME_BYTES)
+        self._owner, self._name = (link.hello or {}).get("host", ""), os.urandom(requests.NAME_BYTES)
         self._failure: Failed | MultiraftError | None = None
         self._hold: Request | None = None
 
     async def run(self, catalog: Catalog, body: Body) -> Any:
-        reply = EndReply("again", None)
+        reply = requests.EndReply("again", None)
         self._link.transactions += 1
         try:
             while reply.state == "again":  # the host limits the attempts
@@ -146,7 +125,9 @@ class _Session:
         link.transactions += 1
         self._link, self._owner = link, (link.hello or {}).get("host", "")
 
-    async def _attempt(self, tx: _ClientTransaction, body: Body) -> tuple[EndReply, Exception | None]:
+    async def _attempt(
+        self, tx: _ClientTransaction, body: Body
+    ) -> tuple[requests.EndReply, Exception | None]:
         error: Exception | None
         try:
             self.result, error = await body(tx), tx._too_large
@@ -167,22 +148,22 @@ class _Session:
         self.is_committing = verdict == "commit" and self._failure is None
         try:
             reply = await self.step(
-                tx, EndStep(verdict, calls, stored, None), first_key(calls) if calls else None
+                tx, requests.EndStep(verdict, calls, stored, None), first_key(calls) if calls else None
             )
         except Failed:
             if isinstance(error, TransactionTooLarge):  # the host has dropped it, and so would the next one
                 raise error from None
             raise
         self.is_committing = False
-        self._last_end = EndReply.trusted(reply)
+        self._last_end = requests.EndReply.trusted(reply)
         return self._last_end, error
 
     async def _name_attempt(self, tx: _ClientTransaction) -> None:
         """A commit without a stamp must name its attempt, or a proxy's copy of it would begin a new one."""
         if self._link.frames is None:
-            await self.step(tx, ReadStep([]), None)
+            await self.step(tx, requests.ReadStep([]), None)
 
-    async def step(self, tx: _ClientTransaction, step: Step, near: bytes | None) -> Any:
+    async def step(self, tx: _ClientTransaction, step: requests.Step, near: bytes | None) -> Any:
         if not self._has_key and not self._has_sent:
             self._begin.anchor = near or self._name  # store the outcome in a range that is used anyway
         if self._failure is not None:
@@ -197,10 +178,10 @@ class _Session:
             self._link.failed()
             raise
 
-    async def _send(self, tx: _ClientTransaction, step: Step) -> Any:
+    async def _send(self, tx: _ClientTransaction, step: requests.Step) -> Any:
         link, hosts = self._link, self.hosts
-        request = Tx(self._owner, self._name, tx.attempt or self._begin, step)
-        if isinstance(step, EndStep):
+        request = requests.Tx(self._owner, self._name, tx.attempt or self._begin, step)
+        if isinstance(step, requests.EndStep):
             hosts.stamps.release(self.stamp)
             self.stamp = None
             if self.is_committing and not self._has_key:
@@ -210,7 +191,7 @@ class _Session:
                 if self._last_end is not None and self._last_end.anchor is not None:
                     self.stamp.append(self._last_end.anchor)
             return await link.call(Request(request, ENDS, self._retry.attempt_s))
-        reply = StepReply.trusted(await link.call(Request(request, READS, self._retry.attempt_s)))
+        reply = requests.StepReply.trusted(await link.call(Request(request, READS, self._retry.attempt_s)))
         # The commit names the attempt that has recorded every read that the body has seen.
         tx.attempt = tx.attempt or reply.attempt
         if reply.attempt != tx.attempt:
@@ -222,12 +203,12 @@ class _Session:
     def settlement(self) -> Message:
         assert self._begin.anchor is not None, "the first step has set it"
         assert self.stamp is not None, "a commit without a key has one"
-        return Settle(self._begin.anchor, self.stamp)
+        return requests.Settle(self._begin.anchor, self.stamp)
 
     def _tie_to_client(self) -> None:
         """A repeated attempt may lock, so it must end with this process. Over POST, a poll shows that."""
         if self._link.frames is None and (self._hold is None or self._hold.result or self._hold.error):
-            request = Hold(self._owner, self._name)
+            request = requests.Hold(self._owner, self._name)
             self._hold = Request(request, POLLS, wire.HOLD_S + self._retry.attempt_s)
             self._link.start(self._hold)
 
@@ -235,19 +216,19 @@ class _Session:
         if self._hold is not None:
             self._link.abandon(self._hold)
         if is_open:
-            request = Tx(self._owner, self._name, None, CancelStep())
+            request = requests.Tx(self._owner, self._name, None, requests.CancelStep())
             self._link.start(Request(request, ENDS, self._retry.attempt_s))
 
 
 class _LegacySession(_Session):
     """While a host is of an earlier release: one request at a time, all on the same connection."""
 
-    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, begin: Begin) -> None:
+    def __init__(self, hosts: DatabaseHosts, link: Link, retry: Retry, begin: requests.Begin) -> None:
         super().__init__(hosts, link, retry, begin)
         begin.key = begin.key or encode_key(None)
         self._lock, self._pool, self._has_begun = Semaphore(hosts.driver), list[HttpConnection](), False
 
-    async def _send(self, _: _ClientTransaction, step: Step) -> Any:
+    async def _send(self, _: _ClientTransaction, step: requests.Step) -> Any:
         async with self._lock:
             if self._failure is not None:
                 raise self._failure
@@ -267,7 +248,7 @@ class _LegacySession(_Session):
             return reply
 
     def settlement(self) -> Message:
-        return LegacyTxSettle(self._begin)
+        return requests.LegacyTxSettle(self._begin)
 
     async def _name_attempt(self, tx: _ClientTransaction) -> None:
         pass
@@ -279,16 +260,16 @@ class _LegacySession(_Session):
         while self._pool:
             self._link.keep(self._pool.pop())
         if is_open and self._failure is None:
-            self._link.start(Request(LegacyCancel(self._name), ENDS, self._retry.attempt_s))
+            self._link.start(Request(requests.LegacyCancel(self._name), ENDS, self._retry.attempt_s))
 
 
-def _legacy_step(name: bytes, begin: Begin | None, step: Step) -> LegacyStep:
-    if isinstance(step, ReadStep):
-        return LegacyRead(name, begin, step.calls)
-    if isinstance(step, ScanStep):
-        return LegacyScan(name, begin, step.start, step.end, step.limit)
-    assert isinstance(step, EndStep), "earlier releases have no other steps"
-    return LegacyEnd(name, begin, step.verdict, step.calls, step.result)
+def _legacy_step(name: bytes, begin: requests.Begin | None, step: requests.Step) -> requests.LegacyStep:
+    if isinstance(step, requests.ReadStep):
+        return requests.LegacyRead(name, begin, step.calls)
+    if isinstance(step, requests.ScanStep):
+        return requests.LegacyScan(name, begin, step.start, step.end, step.limit)
+    assert isinstance(step, requests.EndStep), "earlier releases have no other steps"
+    return requests.LegacyEnd(name, begin, step.verdict, step.calls, step.result)
 
 
 class _ClientTransaction(Transaction):
@@ -300,7 +281,7 @@ class _ClientTransaction(Transaction):
     async def _checkpoint(self) -> None:
         await self._session.hosts.driver.checkpoint()
 
-    async def _send(self, step: Step, near: bytes | None) -> Any:
+    async def _send(self, step: requests.Step, near: bytes | None) -> Any:
         if not self._session.is_bound:
             await self._session.bind(near)
             self._use(())  # the body may have ended meanwhile
@@ -311,16 +292,18 @@ class _ClientTransaction(Transaction):
             raise Restart(f"this attempt will be repeated: {error}") from None
 
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
-        return [*await self._send(ReadStep(calls), keys[0])] if keys else []
+        return [*await self._send(requests.ReadStep(calls), keys[0])] if keys else []
 
     async def _preview(self, preview: Preview, /) -> Any:
         if isinstance(self._session, _LegacySession) or not preview.calls:
             return None
-        return await self._send(PreviewStep([*preview]), first_key(preview.calls))
+        return await self._send(requests.PreviewStep([*preview]), first_key(preview.calls))
 
     def _check_current(self, what: str) -> None:
         if isinstance(self._session, _LegacySession):
             raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
 
     async def _page(self, start: bytes, end: bytes | None, limit: int, reverse: bool = False) -> Page:
-        return decode_page(await self._send(ScanStep(start, end, limit, reverse), start[:KEY_BYTES_MAX]))
+        return decode_page(
+            await self._send(requests.ScanStep(start, end, limit, reverse), start[:KEY_BYTES_MAX])
+        )

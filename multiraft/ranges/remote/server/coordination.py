@@ -23,19 +23,7 @@ from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.pages import check_span
 from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.remote.requests import (
-    Begin,
-    CancelStep,
-    EndReply,
-    EndStep,
-    LegacyEnd,
-    LegacyStep,
-    PreviewStep,
-    ReadStep,
-    ScanStep,
-    Step,
-    StepReply,
-)
+from multiraft.ranges.remote import requests
 from multiraft.ranges.remote.server.arguments import Arguments
 from multiraft.ranges.remote.server.once import Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
@@ -54,7 +42,7 @@ END_BYTES_MAX: Final = 4096
 """Replies to the latest ends are kept up to this size, so that a proxy's repeat costs no new attempt."""
 ENDED: Final = "this attempt of the transaction has ended"
 
-AttemptId = bytes | Begin | None
+AttemptId = bytes | requests.Begin | None
 
 
 class Coordination:
@@ -77,20 +65,22 @@ class Coordination:
                 return None
             self._record(session, tx, [first_key(calls)])
         except wire.REPORTED as error:
-            return StepReply(id_, wire.describe(error), None).encode()
-        return StepReply(id_, None, found).encode()
+            return requests.StepReply(id_, wire.describe(error), None).encode()
+        return requests.StepReply(id_, None, found).encode()
 
     def expect_end(self, name: bytes, attempt: AttemptId, owned: set[Session]) -> None:
         """Open a transaction that has no reads before its task starts, or a "cancel" could overtake it."""
         if not isinstance(attempt, bytes) and name not in self._ends:
             self._session(name, attempt, owned)
 
-    async def step(self, name: bytes, attempt: AttemptId, step: Step, owned: set[Session] | None) -> Any:
+    async def step(
+        self, name: bytes, attempt: AttemptId, step: requests.Step, owned: set[Session] | None
+    ) -> Any:
         """`owned` is as in `Session`."""
         match step:
-            case CancelStep():
+            case requests.CancelStep():
                 return self._sessions.cancel(name)
-            case EndStep(verdict, calls, result, stamp):
+            case requests.EndStep(verdict, calls, result, stamp):
                 which = name + (attempt[:16] if isinstance(attempt, bytes) else b"")
                 if which in self._ends:
                     return wire.result_of(self._ends[which])
@@ -99,7 +89,9 @@ class Coordination:
                     if stamp is None or verdict != "commit":
                         reply = await self._end(session, tx, verdict, calls, result)
                     else:
-                        reply = await self._commit(session, tx, calls, stamp, is_blind=type(attempt) is Begin)
+                        reply = await self._commit(
+                            session, tx, calls, stamp, is_blind=type(attempt) is requests.Begin
+                        )
                 except Exception as error:
                     session.scope.cancel()
                     self._keep(which, wire.encode_error(error))
@@ -109,20 +101,20 @@ class Coordination:
         session, tx = await self._attempt(name, attempt, owned)
         id_ = session.attempt
         try:
-            return StepReply(id_, None, await self._read(session, tx, step)).encode()
+            return requests.StepReply(id_, None, await self._read(session, tx, step)).encode()
         except wire.REPORTED as error:  # such as Abort, which tells the body something about a key
-            return StepReply(id_, wire.describe(error), None).encode()
+            return requests.StepReply(id_, wire.describe(error), None).encode()
 
-    async def legacy_step(self, step: LegacyStep, owned: set[Session] | None) -> Any:
+    async def legacy_step(self, step: requests.LegacyStep, owned: set[Session] | None) -> Any:
         """For clients of an earlier release, whose steps name no attempt."""
         attempt = step.begin or self._sessions.use(step.name).attempt
         session, tx = await self._attempt(step.name, attempt, owned)
-        if isinstance(step, LegacyEnd):
+        if isinstance(step, requests.LegacyEnd):
             if session.has_read and not session.size:  # a copy of the previous attempt's end, then
                 session.scope.cancel()
                 raise OutcomeUnknown(ENDED)
             reply = await self._end(session, tx, step.verdict, step.calls, step.result)
-            return EndReply(reply.state, None if reply.state == "again" else reply.value).encode()
+            return requests.EndReply(reply.state, None if reply.state == "again" else reply.value).encode()
         session.has_read = True
         return await self._read(session, tx, step)
 
@@ -135,7 +127,7 @@ class Coordination:
     def _session(self, name: bytes, attempt: AttemptId, owned: set[Session] | None) -> tuple[Session, bytes]:
         if not isinstance(attempt, bytes) and name not in self._sessions.open:
             if attempt is not None and attempt.key is None:  # only the anchor counts: the commit has a stamp
-                attempt = Begin(b"transaction " + name, attempt.anchor, attempt.digest)
+                attempt = requests.Begin(b"transaction " + name, attempt.anchor, attempt.digest)
             token = self._arguments.token(attempt)
             coordinator = self._backend.coordinator
             # Through `steps`, so that nothing keeps the first attempt in memory after a conflict.
@@ -163,16 +155,16 @@ class Coordination:
         tx._reply_bytes_max = wire.REPLY_BYTES_MAX
         with session.reading():
             match step:
-                case ReadStep(calls=calls):
+                case requests.ReadStep(calls=calls):
                     made = self._arguments.calls(calls)
                     keys = [*dict.fromkeys(call[1] for call in made)]
                     self._record(session, tx, keys)
                     return await tx._execute(keys, made)
-                case PreviewStep(fields):
+                case requests.PreviewStep(fields):
                     preview = Preview.checked(fields)
                     self._record(session, tx, preview.keys())
                     return await tx._preview(preview._replace(calls=self._arguments.calls(preview.calls)))
-                case ScanStep(start=start, end=end, limit=limit, reverse=reverse) if limit > 0:
+                case requests.ScanStep(start=start, end=end, limit=limit, reverse=reverse) if limit > 0:
                     start = check_span(start, end, limit)
                     if end is not None and end <= start:
                         raise ValueError("the span is empty")
@@ -191,17 +183,17 @@ class Coordination:
 
     async def _commit(
         self, session: Session, tx: Transaction, calls: Sequence[Any], stamp: object, *, is_blind: bool
-    ) -> EndReply:
+    ) -> requests.EndReply:
         token = self._once.token(session.anchor, stamp)
         try:
             reply = await self._end(session, tx, "commit", calls, token)
         except MultiraftError as error:
             if not (is_blind or isinstance(error, IdempotencyError)):
                 raise
-            reply = EndReply("done", (await self._once.failed(token, error))[0])
+            reply = requests.EndReply("done", (await self._once.failed(token, error))[0])
         if reply.state == "again" and is_blind and await self._once.bar(token, None):
             session.scope.cancel()
-            return EndReply("done", None)
+            return requests.EndReply("done", None)
         if (earlier := barred(token, [reply.value])) is not None:
             raise earlier
         if isinstance(again := session.steps.tx, Rider):
@@ -210,7 +202,7 @@ class Coordination:
 
     async def _end(
         self, session: Session, tx: Transaction, verdict: str, calls: Sequence[Any], result: Token | object
-    ) -> EndReply:
+    ) -> requests.EndReply:
         failed, session.is_ending = Abort(), True
         error: Exception | None = {"fail": failed, "restart": Restart("a read was refused")}.get(verdict)
         try:
@@ -227,10 +219,10 @@ class Coordination:
         except Abort as raised:
             if raised is not failed:
                 raise
-            return EndReply("failed", None)
+            return requests.EndReply("failed", None)
         if again is None:
-            return EndReply("done", None if verdict == "validate" else session.steps.result)
+            return requests.EndReply("done", None if verdict == "validate" else session.steps.result)
         session.steps.result, session.attempt, session.is_ending = None, os.urandom(8), False
         self._sessions.release(session)
         session.release_if_frozen()
-        return EndReply("again", session.attempt)
+        return requests.EndReply("again", session.attempt)

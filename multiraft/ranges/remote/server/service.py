@@ -22,36 +22,9 @@ from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.limits import KEYS_MAX
-from multiraft.ranges.model.pages import PAGE_BYTES, Page, check_span
+from multiraft.ranges.model.pages import PAGE_BYTES, Page, PageRequest, check_span
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
-from multiraft.ranges.remote.requests import (
-    NAME_BYTES,
-    REQUESTS,
-    Attempt,
-    Boundaries,
-    CancelStep,
-    Changes,
-    Clear,
-    Count,
-    EndStep,
-    Hold,
-    LegacyCancel,
-    LegacySettle,
-    LegacyStep,
-    LegacyTxSettle,
-    ListKeys,
-    OnSnapshot,
-    Read,
-    ReadStep,
-    Relayed,
-    Retain,
-    RunOnce,
-    Scan,
-    Settle,
-    Tx,
-    Wait,
-    Write,
-)
+from multiraft.ranges.remote import requests
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
 from multiraft.ranges.remote.server.coordination import Coordination
 from multiraft.ranges.remote.server.once import REPEATED, Once, barred
@@ -70,11 +43,11 @@ STEP: Final = "ranges-client-step"
 """The call that takes a step of a transaction to its coordinator, if a load balancer chose another host."""
 SCANS_MAX: Final = 16
 FEEDS_BYTES: Final = 16 << 20
-_RELAYED: Final = Decoder(Relayed)
+_RELAYED: Final = Decoder(requests.Relayed)
 
 
 class Service(BaseService):
-    requests = Decoder(*COMMON, *REQUESTS)
+    decoder = Decoder(*COMMON, *requests.REQUESTS)
 
     def __init__(
         self,
@@ -97,17 +70,19 @@ class Service(BaseService):
         self._feeds_bytes = 0
 
     def start(self, request: Message, waiter: Waiter, owned: set[Session], /) -> bool:
-        if isinstance(request, Tx):
+        if isinstance(request, requests.Tx):
             return request.owner == self._host.address and self._start_step(request, waiter, owned)
         return self._submit(request, waiter)
 
     def _submit(self, request: Message, waiter: Waiter) -> bool:
         """Start a read or a write without a task. Returns False for any other request."""
         backend = self._backend
-        if isinstance(request, Read) and (not request.stale or request.watches or len(request.calls) > 1):
+        if isinstance(request, requests.Read) and (
+            not request.stale or request.watches or len(request.calls) > 1
+        ):
             calls, seen = self._reads(request.calls), watches(request.watches) if request.watches else ()
             backend.submit(calls, False, waiter, seen, None, wire.REPLY_BYTES_MAX)
-        elif isinstance(request, Write):
+        elif isinstance(request, requests.Write):
             calls = self._arguments.calls(request.calls)
             seen = watches(request.watches) if request.watches else []
             anchor = first_key(calls) if calls else seen[0].key
@@ -121,15 +96,15 @@ class Service(BaseService):
             return False
         return True
 
-    def _start_step(self, request: Tx, waiter: Waiter, owned: set[Session]) -> bool:
+    def _start_step(self, request: requests.Tx, waiter: Waiter, owned: set[Session]) -> bool:
         """`_submit` for a get or the end of a transaction that this host coordinates."""
         name, attempt, step = request.name, request.attempt, request.step
         self._backend.tasks.check_open()
-        if isinstance(step, EndStep):
+        if isinstance(step, requests.EndStep):
             self._transactions.expect_end(name, attempt, owned)
             self._backend.tasks.start(_tell, self._transactions.step(name, attempt, step, owned), waiter)
             return True
-        if not isinstance(step, ReadStep) or len(step.calls) != 1:
+        if not isinstance(step, requests.ReadStep) or len(step.calls) != 1:
             return False
         if (result := self._transactions.get_now(name, attempt, step.calls, owned)) is not None:
             waiter.resolve(result)
@@ -140,60 +115,60 @@ class Service(BaseService):
         if self._submit(request, later):
             return [*await later]
         match request:
-            case Tx(owner, name, attempt, step):
+            case requests.Tx(owner, name, attempt, step):
                 if owner != self._host.address:
-                    return await self._forward(owner, Relayed(name, attempt, step))
+                    return await self._forward(owner, requests.Relayed(name, attempt, step))
                 return await self._transactions.step(name, attempt, step, owned)
-            case Hold(owner, name):
+            case requests.Hold(owner, name):
                 return await self._hold(owner, name)
             case Ping():
                 return None
             case Greet():
                 return await self._hello() | {"current": self._backend.peers.current}
-            case Read([call]):  # a stale one
+            case requests.Read([call]):  # a stale one
                 return await self._backend.read(self._reads([call])[0], True)
-            case Settle(anchor, stamp):
+            case requests.Settle(anchor, stamp):
                 return await self._once.settle(self._once.token(anchor, stamp))
-            case RunOnce(anchor, stamp, job):
+            case requests.RunOnce(anchor, stamp, job):
                 return await self._once.run(self._once.token(anchor, stamp), partial(self.run, job))
-            case Attempt(anchor, stamp, write):
+            case requests.Attempt(anchor, stamp, write):
                 await self.begin_attempt(anchor, stamp)
                 return await self.run(write)
-            case Scan():
+            case requests.Scan():
                 async with self._scans.hold(self._backend.group_at(request.start)):
                     return await self._scan(request)
-            case Boundaries(first, last):
+            case requests.Boundaries(first, last):
                 return await self._backend.boundaries(first, last)
-            case OnSnapshot(asked):
+            case requests.OnSnapshot(asked):
                 await self._backend.require_current("snapshot()")
                 if isinstance(asked, ReadCalls):
                     asked.calls = self._reads(asked.calls)
                 async with self._scans.hold("snapshot") if request.is_read else nullcontext():
                     return await self._backend.snapshot(asked)
-            case ListKeys(cursor, count, tag):
+            case requests.ListKeys(cursor, count, tag):
                 async with self._scans.hold("keys"):
                     return await db.list_keys(cursor, min(max(count, 1), KEYS_MAX), tag=checked_tag(tag))
-            case Count():
+            case requests.Count():
                 return await db.count()
-            case Clear():
+            case requests.Clear():
                 return await db.clear()
-            case Wait(pairs):
+            case requests.Wait(pairs):
                 watched = watches(pairs)
                 with self.memory.holding(WAIT_BYTES * len(watched)), self._poll(POLL_S) as poll:
                     await db.wait(watched)
                 return not poll.cancelled_caught
-            case Retain(start, end, seconds):
+            case requests.Retain(start, end, seconds):
                 return await db.retain_changes(start, end, seconds)
-            case Changes(name, start, end, after, follow):
+            case requests.Changes(name, start, end, after, follow):
                 return await self._changes(name, start, end, after, follow)
-            case LegacySettle(calls, key) if calls:
+            case requests.LegacySettle(calls, key) if calls:
                 made = arguments.calls(calls)
                 return await self._settle(self._backend.token(key, first_key(made), made), [])
-            case LegacyTxSettle(begin):
+            case requests.LegacyTxSettle(begin):
                 return await self._settle(arguments.token(begin), [False])  # a commit stores [None]
-            case LegacyCancel(name):
+            case requests.LegacyCancel(name):
                 return self.sessions.cancel(name)
-            case LegacyStep():
+            case requests.LegacyStep():
                 return await self._transactions.legacy_step(request, owned)
         raise TypeError(UNKNOWN_REQUEST)
 
@@ -202,14 +177,14 @@ class Service(BaseService):
         if self._backend.peers.current and not await self._once.claim(self._once.token(anchor, stamp)):
             raise OutcomeUnknown(REPEATED)
 
-    async def _scan(self, scan: Scan) -> Page:
-        start, end, tag = check_span(scan.start, scan.end, scan.limit), scan.end, checked_tag(scan.tag)
-        limit, size = min(scan.limit, KEYS_MAX), min(max(scan.max_bytes, 0), PAGE_BYTES)
-        if not limit or (end is not None and end <= start):
-            return await self._db.scan_page(start, end, limit=0)
-        return await self._backend.scan_page(
-            start, end, limit, size, tag, scan.stale, reverse=bool(scan.reverse), values=bool(scan.values)
-        )
+    async def _scan(self, scan: requests.Scan) -> Page:
+        request = PageRequest(**vars(scan))
+        request.start, request.tag = check_span(scan.start, scan.end, scan.limit), checked_tag(scan.tag)
+        if not scan.limit or (scan.end is not None and scan.end <= request.start):
+            return await self._db.scan_page(request.start, scan.end, limit=0)
+        request.limit, request.max_bytes = min(scan.limit, KEYS_MAX), min(max(scan.max_bytes, 0), PAGE_BYTES)
+        request.reverse, request.values = bool(scan.reverse), bool(scan.values)
+        return await self._backend.scan_page(request)
 
     def _reads(self, calls: Sequence[Any]) -> list[Call]:
         made = self._arguments.calls(calls)
@@ -228,7 +203,7 @@ class Service(BaseService):
 
     # --- transactions -----------------------------------------------------------------------------
 
-    async def _forward(self, owner: str, step: Relayed) -> Any:
+    async def _forward(self, owner: str, step: requests.Relayed) -> Any:
         if owner not in self._db.peers():
             raise HostUnreachable(f"the transaction's host {owner!r:.100} is not in this cluster")
         try:
@@ -256,7 +231,9 @@ class Service(BaseService):
             with self._poll(wire.HOLD_S):
                 await trio.Event().wait()
         except trio.Cancelled:
-            self._backend.tasks.try_soon(self.run, Tx(owner, name[:NAME_BYTES], None, CancelStep()))
+            self._backend.tasks.try_soon(
+                self.run, requests.Tx(owner, name[: requests.NAME_BYTES], None, requests.CancelStep())
+            )
             raise
         return True
 
