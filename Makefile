@@ -101,6 +101,7 @@ check: $(STAMP)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
+	$(BIN)/lint-imports --no-logo --no-cache --config .ci/imports.toml
 
 model: $(STAMP)
 	$(BIN)/python -m tests.spec $(ARGS)
