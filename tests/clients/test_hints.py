@@ -204,7 +204,7 @@ async def test_hinted_connections_leave_room_for_others(tmp_path, monkeypatch):
     async with server(tmp_path) as (address, _, _), AsyncExitStack() as stack:
         for number in range(4):
             links = (await stack.enter_async_context(connect([address], timeout_s=0.01)))._backend._hosts()
-            request = ["hints", "hinted", address, [["", 0], ["", 0]]]
+            request = AskForHints("hinted", address, [["", 0], ["", 0]])
             assert (await outcome_of(links.repeat(request)) is True) == (number < 3)
 
 
