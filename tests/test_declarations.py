@@ -52,9 +52,9 @@ def parse(text):
             owner, base = found.groups()
             home = re.search(rf"from (\S+) cimport .*\b{base}\b", text)
             known = parse((ROOT / (home[1].replace(".", "/") + ".pxd")).read_text())[0] if home else classes
-            classes[owner] = set(known.get(base, ()))
+            classes[owner] = [*known.get(base, ())]
         elif found := re.match(r" +cdef public \w+ (.*)", line):
-            classes[owner] |= {each.split()[0] for each in found[1].split(",")}
+            classes[owner] += [each.split()[0] for each in found[1].split(",")]
         elif "@cython.locals" in line:
             variables = re.findall(r"(\w+)=", line)
         elif found := re.match(r"( *)cpdef (?:\w+ )?(\w+)\((.*)\)", line):
@@ -64,7 +64,8 @@ def parse(text):
     return classes, functions
 
 
-def class_problems(node, declared):
+def class_problems(node, ordered):
+    declared = set(ordered)
     decorators = [ast.unparse(each) for each in node.decorator_list]
     if any(not each.startswith("dataclass") or "slots" in each for each in decorators):
         yield "a compiled class takes no decorator except a dataclass without slots"
@@ -82,6 +83,10 @@ def class_problems(node, declared):
         yield f"add `cdef public object {name}`"
     for name in sorted(declared & methods if node.bases else declared - assigned):
         yield f"remove the attribute {name}"
+    # Cython takes the order of the constructor's arguments from the .pxd file.
+    fields = [each.target.id for each in node.body if isinstance(each, ast.AnnAssign)]
+    if decorators and set(fields) == declared and fields != ordered:
+        yield f"declare the fields in this order: {', '.join(fields)}"
 
 
 def function_problems(node, arguments, variables):
@@ -171,3 +176,10 @@ def test_a_mismatch_is_reported(old, new, problem):
     assert not list(problems(declarations, source))
     (found,) = problems(declarations, source.replace(old, new))
     assert problem in found
+
+
+def test_a_dataclass_declares_its_fields_in_order():
+    source = "@dataclass\nclass A:\n    a: int\n    b: int\n"
+    assert not list(problems("cdef class A:\n    cdef public object a, b\n", source))
+    (found,) = problems("cdef class A:\n    cdef public object b, a\n", source)
+    assert "in this order: a, b" in found

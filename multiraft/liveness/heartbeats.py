@@ -7,6 +7,7 @@ Readys are saved, which cost ten times what the rows do.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 
 from multiraft.groups.group import Group
@@ -23,27 +24,17 @@ from multiraft.raft.replication import take_beats
 from multiraft.types import Index, MemberId
 
 
+@dataclass(eq=False, repr=False)
 class Heartbeats:
     """Gathers the heartbeats of a tick, and handles those of other hosts."""
 
-    def __init__(
-        self,
-        host: HostState,
-        sender: Sender,
-        routes: Routes,
-        committed: Committed,
-        bindings: Bindings,
-        attachments: Attachments,
-        steps: Steps,
-    ) -> None:
-        self._host = host
-        self._groups = host.groups
-        self._sender = sender
-        self._routes = routes
-        self._committed = committed
-        self._bindings = bindings
-        self._attachments = attachments
-        self._steps = steps
+    _host: HostState
+    _sender: Sender
+    _routes: Routes
+    _committed: Committed
+    _bindings: Bindings
+    _attachments: Attachments
+    _steps: Steps
 
     def gather(self, group: Group) -> None:
         """Plain heartbeats of a group that leads are due."""
@@ -69,7 +60,7 @@ class Heartbeats:
 
     def hear(self, host: Hello, rows: list[int]) -> None:
         """Beats of another host's groups."""
-        groups, host_id = self._groups, host.host_id
+        groups, host_id = self._host.groups, host.host_id
         for group_id, generation, to, sender, term, commit in rows_of(rows, BEAT_FIELDS):
             group = groups.get(group_id)
             if group is None or group.failed is not None:
@@ -109,7 +100,7 @@ class Heartbeats:
 
     def hear_acks(self, host: Hello, rows: list[int]) -> None:
         """Another host's answers to our beats."""
-        groups, host_id = self._groups, host.host_id
+        groups, host_id = self._host.groups, host.host_id
         for group_id, generation, to, sender, term in rows_of(rows, BEAT_ACK_FIELDS):
             group = groups.get(group_id)
             if group is None or group.failed is not None or generation != group.generation:

@@ -11,12 +11,13 @@ from multiraft.raft.core cimport Raft
 
 @cython.final
 cdef class Steps:
-    cdef public Attachments _attachments
     cdef public HostState _host
     cdef public Sender _sender
-    cdef public dict _orders
+    cdef public object _routes
     cdef public Bindings _bindings
-    cdef public object _routes, _balance
+    cdef public Attachments _attachments
+    cdef public object _balance
+    cdef public dict _orders
 
     @cython.locals(host=HostState, route=Peer, raft=Raft)
     cpdef hear(self, peer, Replica group, Message message)

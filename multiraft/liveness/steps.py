@@ -6,6 +6,8 @@ looked at, before the pass says anything to anybody (attachments.py).
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from multiraft.errors import GroupFailed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
@@ -18,29 +20,21 @@ from multiraft.peers.sender import Sender
 from multiraft.raft.failures import EntriesLost, PeerNotFound, RaftFailure, StepLocalMessage
 
 
+@dataclass(eq=False, repr=False)
 class Steps:
     """Steps the cores of a host."""
 
-    def __init__(
-        self,
-        host: HostState,
-        sender: Sender,
-        routes: Routes,
-        bindings: Bindings,
-        attachments: Attachments,
-        balance: LeaderBalance,
-    ) -> None:
-        self._host = host
-        self._sender = sender
-        self._routes = routes
-        self._bindings = bindings
-        self._attachments = attachments
-        self._balance = balance
-        self._orders: dict[tuple[int, int], tuple[Message, int]] = {}
-        """Orders to stand that could not be followed yet, and up to which tick they count.
+    _host: HostState
+    _sender: Sender
+    _routes: Routes
+    _bindings: Bindings
+    _attachments: Attachments
+    _balance: LeaderBalance
+    _orders: dict[tuple[int, int], tuple[Message, int]] = field(default_factory=dict)
+    """Orders to stand that could not be followed yet, and up to which tick they count.
 
-        The keys are group and member ids, so that a group that is removed meanwhile can be freed.
-        """
+    The keys are group and member ids, so that a group that is removed meanwhile can be freed.
+    """
 
     def hear(self, peer: Hello, group: Group, message: Message) -> bool:
         """Another host speaks for a member of the group: tell the core, if that host may speak for it.

@@ -15,12 +15,12 @@ cdef class _Binding:
 @cython.final
 cdef class Bindings:
     cdef public HostState _host
+    cdef public Sender _sender
+    cdef public Routes _routes
     cdef public Inbox _inbox
     cdef public LogBatch _log
-    cdef public Routes _routes
-    cdef public Sender _sender
-    cdef public dict _under_way
     cdef public object _host_id
+    cdef public dict _under_way
     cdef public set _told
 
     cpdef admit(self, peer, Replica group, Message message)

@@ -21,7 +21,7 @@ before the next `TELL_AGAIN_TICKS`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from multiraft.errors import MemberForgotten
@@ -56,26 +56,18 @@ class _Binding:
     first_words: list[tuple[Hello, Message]]
 
 
+@dataclass(eq=False, repr=False)
 class Bindings:
     """Says which host's messages count for which member, in the groups of this host."""
 
-    def __init__(
-        self,
-        host: HostState,
-        sender: Sender,
-        routes: Routes,
-        inbox: Inbox,
-        log: LogBatch,
-        host_id: int,
-    ) -> None:
-        self._host = host
-        self._sender = sender
-        self._routes = routes
-        self._host_id = host_id
-        self._inbox = inbox
-        self._log = log
-        self._under_way: dict[tuple[Group, MemberId], _Binding] = {}
-        self._told: set[tuple[Group, int, int]] = set()
+    _host: HostState
+    _sender: Sender
+    _routes: Routes
+    _inbox: Inbox
+    _log: LogBatch
+    _host_id: int
+    _under_way: dict[tuple[Group, MemberId], _Binding] = field(default_factory=dict)
+    _told: set[tuple[Group, int, int]] = field(default_factory=set)
 
     def tick(self) -> None:
         if self._host.ticks % TELL_AGAIN_TICKS == 0:

@@ -16,17 +16,19 @@ cdef int ACKS, TURN, WINDOW
 
 @cython.final
 cdef class Dispatcher:
-    cdef public FastPath _fast_path
-    cdef public Heartbeats _heartbeats
     cdef public HostState _host
     cdef public Inbox _inbox
-    cdef public Pulses _pulses
-    cdef public Requests _requests
+    cdef public object _ticker
     cdef public Sender _sender
+    cdef public object _bindings
+    cdef public Heartbeats _heartbeats
+    cdef public Pulses _pulses
+    cdef public object _elections
     cdef public Steps _steps
-    cdef public dict _groups
+    cdef public object _joining, _questions, _removals
+    cdef public FastPath _fast_path
+    cdef public Requests _requests
     cdef public list late_reads
-    cdef public object _clock, _bindings, _removals, _elections, _joining, _questions, _ticker
 
     @cython.locals(groups=dict, items=list, group=Replica, ahead=list, number=Py_ssize_t)
     cpdef hear_piece(self)
