@@ -190,20 +190,6 @@ class Progress:
 
     # --- for people ------------------------------------------------------------------------
 
-    def copy(self) -> Progress:
-        twin = Progress(
-            self.next,
-            self.inflights.copy(),
-            match=self.match,
-            is_learner=self.is_learner,
-            recent_active=self.recent_active,
-        )
-        twin.state = self.state
-        twin.sent_commit = self.sent_commit
-        twin.pending_snapshot = self.pending_snapshot
-        twin.flow_paused = self.flow_paused
-        return twin
-
     def __str__(self) -> str:
         text = f"{_NAMES[self.state]} match={self.match} next={self.next}"
         if self.is_learner:

@@ -54,16 +54,3 @@ class Ready:
     messages: list[Message]
     responses: list[Message]
     must_sync: bool
-
-    @property
-    def empty(self) -> bool:
-        return not (
-            self.soft_state
-            or self.hard_state
-            or self.read_states
-            or self.runs
-            or self.snapshot
-            or self.committed
-            or self.messages
-            or self.responses
-        )

@@ -16,13 +16,14 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import CoreConfig
+from multiraft.raft.core import CoreConfig, RaftRole
 from multiraft.raft.runs import UNLIMITED
 from multiraft.raft.trace import MESSAGE_NAMES, ROLE_NAMES
 from multiraft.types import MemberId, ReadMode
 from tests.conformance import describe
 from tests.conformance.datadriven import Argument, Directive
 from tests.conformance.environment import CommandError, Environment, Threshold, error_text
+from tests.raft.helpers import propose_change
 
 __all__ = ["Interaction"]
 
@@ -187,7 +188,7 @@ def propose_conf_change(env: Environment, directive: Directive) -> None:
         raise CommandError(str(error)) from None
     if v1 and (len(changes) != 1 or transition is not ConfChangeTransition.AUTO):
         raise CommandError("v1 conf change can only have one operation and no transition")
-    env.node(int(directive.first)).core.propose_conf_change(ConfChange(changes, transition), v1)
+    propose_change(env.node(int(directive.first)).core, ConfChange(changes, transition), v1)
 
 
 # --- messages and work -----------------------------------------------------------------------
@@ -326,7 +327,8 @@ def raft_state(env: Environment, _directive: Directive) -> None:
 
 
 def status(env: Environment, directive: Directive) -> None:
-    for member, progress in env.node(int(directive.first)).core.status().items():
+    core = env.node(int(directive.first)).core
+    for member, progress in core.progress.items() if core.role is RaftRole.LEADER else ():
         env.write(f"{member}: {progress}\n")
 
 

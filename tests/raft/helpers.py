@@ -38,6 +38,13 @@ def entries(terms: Iterable[Term], first: Index = 1) -> list[Run]:
     ]
 
 
+def propose_change(core, change, v1=False):
+    """Return the index of the change, or of the empty entry in its place. None if it was forwarded."""
+    kind = EntryKind.CONF_CHANGE if v1 else EntryKind.CONF_CHANGE_V2
+    placed = core.propose(Run.of([change.encode()], kind))
+    return None if placed is None else placed.first
+
+
 def log_terms(log: MemoryLog) -> list[Term]:
     """The term of every entry that a log holds."""
     return [log.term(index) for index in range(log.first_index(), log.last_index() + 1)]
@@ -310,7 +317,7 @@ class Network:
         self.settle()
 
     def change(self, member: MemberId, change: ConfChange, v1: bool = False) -> None:
-        self.core(member).propose_conf_change(change, v1)
+        propose_change(self.core(member), change, v1)
         self.settle()
 
     def tick(self, member: MemberId, times: int = 1) -> None:

@@ -40,6 +40,7 @@ from tests.raft.helpers import (
     make_leader,
     make_member,
     only,
+    propose_change,
     role_of,
 )
 
@@ -188,7 +189,7 @@ def test_what_comes_of_a_change_on_a_single_voter(
     change: ConfChange, v1: bool, applied: ConfState, left: ConfState | None
 ) -> None:
     leader = make_leader(voters=(1,))
-    index = leader.core.propose_conf_change(change, v1)
+    index = propose_change(leader.core, change, v1)
     assert index == 2
     assert leader.core.pending_conf_index == 2
     states: list[ConfState] = []
@@ -211,7 +212,7 @@ def test_what_comes_of_a_change_on_a_single_voter(
                 leader.process()
         else:
             acknowledge(leader, 2)
-            leader.core.propose_conf_change(ConfChange(context=b"manual"))
+            propose_change(leader.core, ConfChange(context=b"manual"))
             acknowledge(leader, 2)
             leader.process()
             acknowledge(leader, 2)
@@ -250,7 +251,7 @@ def test_removing_the_last_voter_is_refused_when_it_is_applied_and_when_it_is_pr
     leader = make_leader(voters=(1,))
     with pytest.raises(ConfChangeRefused, match="all voters"):
         leader.core.apply_conf_change(ConfChange(((REMOVE, 1),)))
-    leader.core.propose_conf_change(ConfChange(((REMOVE, 1),)))
+    propose_change(leader.core, ConfChange(((REMOVE, 1),)))
     leader.process()
     assert leader.core.conf_state() == ConfState((1,))
     assert leader.payloads == []
@@ -263,7 +264,7 @@ def refused(member: Member, change: ConfChange) -> bool:
     """Propose `change`; whether an empty entry went in instead."""
     core = member.core
     before = core.last_index
-    index = core.propose_conf_change(change)
+    index = propose_change(core, change)
     assert index == core.last_index == before + 1
     (run,) = core.log.runs(index, index, 1 << 20)
     assert run.term == core.term
@@ -346,7 +347,7 @@ def test_adding_the_same_member_twice_does_no_harm() -> None:
 def test_a_followers_change_is_validated_by_the_leader_only() -> None:
     network = Network.of(3)
     network.campaign(1)
-    assert network.core(2).propose_conf_change(ConfChange()) is None
+    assert propose_change(network.core(2), ConfChange()) is None
     network.settle()
     assert network.core(1).log.runs(2, 2, 100)[0].kind is EntryKind.NORMAL
 
@@ -357,7 +358,7 @@ def test_a_followers_change_is_validated_by_the_leader_only() -> None:
 def joint_leader() -> Member:
     """A leader of three that entered a joint configuration which leaves itself; 4 is new."""
     leader = make_leader()
-    leader.core.propose_conf_change(ConfChange(((ADD, 4),), IMPLICIT))
+    propose_change(leader.core, ConfChange(((ADD, 4),), IMPLICIT))
     leader.process()
     for follower in (2, 3):
         acknowledge(leader, follower)
@@ -401,7 +402,7 @@ def test_leaving_waits_until_the_pending_change_is_applied() -> None:
 
 def test_a_leader_that_lost_leadership_does_not_propose_to_leave() -> None:
     leader = make_leader()
-    leader.core.propose_conf_change(ConfChange(((ADD, 4),), IMPLICIT))
+    propose_change(leader.core, ConfChange(((ADD, 4),), IMPLICIT))
     leader.finish(leader.take())
     for follower in (2, 3):
         acknowledge(leader, follower)
@@ -415,7 +416,7 @@ def test_a_leader_that_lost_leadership_does_not_propose_to_leave() -> None:
 def test_the_next_leader_proposes_to_leave() -> None:
     network = Network.of(3)
     network.campaign(1)
-    network.core(1).propose_conf_change(ConfChange(((ADD, 4),), IMPLICIT))
+    propose_change(network.core(1), ConfChange(((ADD, 4),), IMPLICIT))
     network.lost = lambda message: any(run.first >= 3 for run in message.runs)
     network.settle()
     assert network.core(2).conf_state().auto_leave
@@ -429,7 +430,7 @@ def test_the_next_leader_proposes_to_leave() -> None:
 
 def test_leaving_is_sent_at_once() -> None:
     leader = make_leader()
-    leader.core.propose_conf_change(ConfChange(((ADD, 4),), IMPLICIT))
+    propose_change(leader.core, ConfChange(((ADD, 4),), IMPLICIT))
     leader.process()
     acknowledge(leader, 2)
     acknowledge(leader, 3)

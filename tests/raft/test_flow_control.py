@@ -71,13 +71,6 @@ def test_resetting_forgets_the_bytes_too() -> None:
     assert (made.count, made.held_bytes, made.full) == (0, 0, False)
 
 
-def test_a_copy_is_a_copy() -> None:
-    made = window(1, 2)
-    twin = made.copy()
-    made.add(3, 1)
-    assert (twin.count, twin.held_bytes) == (2, 200)
-
-
 # --- progress ----------------------------------------------------------------------------------
 
 

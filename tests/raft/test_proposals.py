@@ -15,6 +15,7 @@ from tests.raft.helpers import (
     make_leader,
     make_member,
     only,
+    propose_change,
 )
 
 
@@ -208,9 +209,9 @@ def test_entries_of_earlier_terms_are_not_given_back() -> None:
 def test_a_refused_change_of_configuration_counts_as_the_empty_entry_it_becomes() -> None:
     leader = make_leader(max_uncommitted_bytes=1000)
     add = ConfChange(((ConfChangeType.ADD_NODE, 4),), context=b"x" * 100)
-    leader.core.propose_conf_change(add)
+    propose_change(leader.core, add)
     counted = leader.core.uncommitted_bytes
-    leader.core.propose_conf_change(add)
+    propose_change(leader.core, add)
     assert leader.core.uncommitted_bytes == counted == len(add.encode())
 
 

@@ -17,7 +17,7 @@ from multiraft.raft.core import RaftRole
 from multiraft.raft.failures import PeerNotFound
 from multiraft.raft.ready import Ready
 from multiraft.types import Index, MemberId, ReadMode, Term
-from tests.raft.helpers import Member, make_member
+from tests.raft.helpers import Member, make_member, propose_change
 
 Entry = tuple[Term, bytes]
 
@@ -140,7 +140,7 @@ class Chaos:
             elif choice < 0.85:
                 member.core.transfer_leadership(self.random.choice(list(self.members)))
             elif self.members_change:
-                member.core.propose_conf_change(self.change())
+                propose_change(member.core, self.change())
         except ProposalDropped:
             pass
 

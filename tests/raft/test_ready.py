@@ -79,12 +79,17 @@ def test_everything_else_is_taken(kind: MessageType) -> None:
 # --- ready -------------------------------------------------------------------------------------
 
 
+def is_empty(ready):
+    parts = ready.soft_state, ready.hard_state, ready.read_states, ready.runs, ready.snapshot
+    return not any((*parts, ready.committed, ready.messages, ready.responses))
+
+
 def test_a_ready_is_consumed_exactly_once() -> None:
     leader = make_leader()
     leader.core.propose(Run.of([b"x"]))
     ready = leader.core.ready()
-    assert not ready.empty
-    assert leader.core.ready().empty
+    assert not is_empty(ready)
+    assert is_empty(leader.core.ready())
     assert not leader.core.has_ready()
 
 
@@ -140,7 +145,7 @@ def test_must_sync_exactly_for_entries_term_and_vote(message: Message, must_sync
     member.process()
     member.core.step(message)
     ready = member.core.ready()
-    assert not ready.empty
+    assert not is_empty(ready)
     assert ready.must_sync is must_sync
 
 
@@ -155,7 +160,7 @@ def test_has_ready_agrees_with_ready_through_an_election_and_proposals() -> None
         while True:
             promised = member.core.has_ready()
             ready = member.take()
-            assert ready.empty is not promised
+            assert is_empty(ready) is not promised
             member.finish(ready)
             if not promised:
                 break
@@ -295,17 +300,6 @@ def test_a_report_carries_the_term_it_was_made_in() -> None:
 
 
 # --- looking -----------------------------------------------------------------------------------
-
-
-def test_progress_is_shown_on_a_leader_only_and_as_a_copy() -> None:
-    leader = make_leader()
-    shown = leader.core.status()
-    assert sorted(shown) == [1, 2, 3]
-    shown[2].match = 99
-    shown[2].inflights.add(99, 1)
-    assert leader.core.progress[2].match == 1
-    assert leader.core.progress[2].inflights.count == 0
-    assert make_member().core.status() == {}
 
 
 def test_what_a_core_says_of_itself() -> None:

@@ -24,6 +24,7 @@ from tests.raft.helpers import (
     make_leader,
     make_member,
     only,
+    propose_change,
     role_of,
 )
 
@@ -172,7 +173,7 @@ def test_a_leader_on_the_way_out_can_leave_a_joint_configuration_later() -> None
     """The automatic proposal is dropped during a transfer, and made again with the next entry."""
     leader = make_leader()
     change = ConfChange(((ConfChangeType.ADD_NODE, 4),), ConfChangeTransition.JOINT_IMPLICIT)
-    leader.core.propose_conf_change(change)
+    propose_change(leader.core, change)
     leader.process()
     for follower in (2, 3):
         acknowledge(leader, follower)
@@ -254,7 +255,7 @@ def test_a_joint_change_is_completed_when_a_transfer_meanwhile_came_to_nothing()
     """What completes it is refused during the transfer, and nobody may ever propose anything else."""
     leader = make_leader()
     change = ConfChange(((ConfChangeType.ADD_NODE, 4), (ConfChangeType.ADD_LEARNER_NODE, 3)))
-    leader.core.propose_conf_change(change)
+    propose_change(leader.core, change)
     leader.process()
     leader.core.transfer_leadership(3)
     acknowledge(leader, 2)
