@@ -38,6 +38,10 @@ class Later:
     def is_known(self) -> bool:
         return self._known
 
+    @property
+    def is_resolved(self) -> bool:
+        return self._known and self._error is None
+
     def resolve(self, value: Any) -> None:
         """The outcome is `value`."""
         self._known, self._value = True, value

@@ -57,9 +57,9 @@ class LocalBackend:
         self.recovery, self.housekeeping = recovery, housekeeping
         self.catalog = self.peers = sender.peers
         self.tasks = sender.tasks
-        self.pins, self.backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
+        self.pins, self.backups = Pins(sender.replicas), Backups(sender)
         self.snapshot_pins = SnapshotPins(sender.replicas)
-        self.snapshots = Snapshots(sender.router, sender.tasks, sender.proposer.new_id)
+        self.snapshots = Snapshots(sender)
         self.listing, self.lock_waiters = Listing(sender), LockWaiters()
         polls = LongPolls(sender.replicas)
         self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)

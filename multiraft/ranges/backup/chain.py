@@ -20,12 +20,13 @@ from multiraft.database_errors import BackupFailed
 from multiraft.host.saved import RangeFile, saved_chunks
 from multiraft.ranges.backup.pages import BaseMarks, Segment, tables
 from multiraft.ranges.machine.receipts import HORIZONS, HORIZONS_SLOT
-from multiraft.ranges.state.bulk import BLOCK_BYTES, BLOCK_ROWS
 from multiraft.ranges.state.rows import NUMBER, PENDING
 from multiraft.ranges.state.stream import (
     Standing,
     decode_block,
     encode_block,
+    in_blocks,
+    interleaved,
     stream_end,
     stream_header,
 )
@@ -57,14 +58,8 @@ class RangeWriter:
             self._rows += rows
 
     def add(self, changes: Iterable[Change]) -> None:
-        flat, size = list[bytes | None](), 0
-        for row, value in changes:
-            flat += row, value
-            size += len(row) + len(value or b"")
-            if size >= BLOCK_BYTES or len(flat) >= 2 * BLOCK_ROWS:
-                self.add_block(encode_block(flat), len(flat) // 2)
-                flat, size = [], 0
-        self.add_block(encode_block(flat), len(flat) // 2)
+        for rows, values in in_blocks(changes, 0):
+            self.add_block(encode_block(interleaved(rows, values)), len(rows))
 
     def close(self) -> None:
         self._file.close()

@@ -21,7 +21,6 @@ from multiraft import cbor
 from multiraft.backup import CLIENT_CALL
 from multiraft.cluster.machine.standing import is_member, key_range, present
 from multiraft.cluster.model.table import HostState
-from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
 from multiraft.database_errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.errors import MultiraftError, NoLeader
@@ -42,7 +41,8 @@ from multiraft.ranges.backup.protocol import (
 )
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.spans import EVERYTHING, Span, lower
-from multiraft.ranges.requests.tasks import Tasks, gather
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.tasks import gather
 from multiraft.types import DIRECTORY, GroupId
 
 PAUSES_MAX: Final = 3
@@ -83,8 +83,9 @@ def is_cut(earlier: Sequence[Pin], pins: Sequence[Pin]) -> bool:
 
 
 class Cuts:
-    def __init__(self, router: Router, tasks: Tasks, call: str) -> None:
-        self._router, self._host, self._tasks, self._call = router, router.host, tasks, call
+    def __init__(self, sender: Sender, call: str) -> None:
+        self._router, self._host, self._tasks, self._call = sender.router, sender.host, sender.tasks, call
+        self._others = sender.peers.others
 
     def _is_known(self, address: str) -> bool:
         return address == self._host.address or bool(self._host.met(address)) or address in self._addresses()
@@ -98,13 +99,8 @@ class Cuts:
 
     def _tell(self, addresses: Sequence[str], *request: object) -> None:
         """Without waiting. A host that misses it ends its pause and its pins when their time is up."""
-
-        async def tell(address: str) -> None:
-            with trio.move_on_after(ROUND_S):
-                await self._host.call(address, self._call, cbor2.dumps(request))
-
         for address in addresses:
-            self._tasks.try_soon(tell, address)
+            self._tasks.try_soon(self._others.ask, address, self._call, cbor2.dumps(request), ROUND_S)
 
     def _check_upgraded(self) -> None:
         for group in filter(is_member, self._host.groups.values()):
@@ -216,8 +212,8 @@ class Cuts:
 class Backups(Cuts):
     """Serves the copying side. It keeps no state, so each request can go to any host."""
 
-    def __init__(self, router: Router, tasks: Tasks) -> None:
-        super().__init__(router, tasks, CALL)
+    def __init__(self, sender: Sender) -> None:
+        super().__init__(sender, CALL)
         self._host.answer(CLIENT_CALL, self.serve)
 
     async def serve(self, body: bytes) -> bytes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
@@ -17,6 +16,7 @@ from multiraft.cluster.machine.standing import key_range, leads
 from multiraft.database_errors import BackupFailed
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
+from multiraft.groups.later import Later
 from multiraft.ranges.backup.pages import BaseMarks, read_page
 from multiraft.ranges.backup.protocol import CALL, LEASE_S, PIN, READ, RELEASE, RESUME, encode_error
 from multiraft.ranges.machine.machine import RangeMachine
@@ -193,34 +193,15 @@ def has_intents(machine: RangeMachine) -> bool:
 
 async def pass_barriers(groups: list[Group], timeout_s: float) -> list[Group]:
     """Return the groups whose read barrier succeeds in time. A task for each would lengthen the pause."""
-    passed: list[Group] = []
-    left, done = len(groups), trio.Event()
-
-    def finish(group: Group | None) -> None:
-        nonlocal left
-        if group is not None:
-            passed.append(group)
-        left -= 1
-        if not left:
-            done.set()
-
-    for group in groups:
+    barriers = {group: Later() for group in groups}
+    for group, barrier in barriers.items():
         try:
-            group.start_barrier(_Barrier(group, finish))
-        except MultiraftError:
-            finish(None)
-    with trio.move_on_after(timeout_s if groups else 0):
-        await done.wait()
-    return [*passed]
-
-
-@attrs.define(eq=False)
-class _Barrier:
-    group: Group
-    finish: Callable[[Group | None], None]
-
-    def resolve(self, _: object) -> None:
-        self.finish(self.group)
-
-    def fail(self, _: Exception) -> None:
-        self.finish(None)
+            group.start_barrier(barrier)
+        except MultiraftError as error:
+            barrier.fail(error)
+    with trio.move_on_after(timeout_s):
+        for barrier in barriers.values():
+            if not barrier.is_known:  # awaiting it would be a checkpoint even then
+                with suppress(MultiraftError):
+                    await barrier
+    return [group for group, barrier in barriers.items() if barrier.is_resolved]

@@ -12,7 +12,6 @@ import attrs
 import cbor2
 import trio
 
-from multiraft.cluster.routing.router import Router
 from multiraft.database_errors import SnapshotLost, TooManySnapshots
 from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
@@ -45,7 +44,8 @@ from multiraft.ranges.model.pages import PAGE_BYTES, PAGE_ITEMS, check_span
 from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.reads.scans import page_of
 from multiraft.ranges.requests.replica import NotHere, Replicas, machine_of
-from multiraft.ranges.requests.tasks import Tasks, gather
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.tasks import gather
 from multiraft.records import UNKNOWN_REQUEST
 from multiraft.types import GroupId, KeyRange
 from multiraft.values import dumps, loads
@@ -181,9 +181,9 @@ def _run(pin: _Range, calls: Sequence[Call], runner: Runner | None) -> list[obje
 class Snapshots(Cuts):
     """Serves the reading side. Of a client's request, the caller has checked the types and the calls."""
 
-    def __init__(self, router: Router, tasks: Tasks, new_id: Callable[[], bytes]) -> None:
-        super().__init__(router, tasks, SNAPSHOT_CALL)
-        self._new_id, self._opening = new_id, 0
+    def __init__(self, sender: Sender) -> None:
+        super().__init__(sender, SNAPSHOT_CALL)
+        self._new_id, self._opening = sender.proposer.new_id, 0
 
     async def serve(self, request: SnapshotRequest) -> Any:
         self._tasks.check_open()
@@ -198,7 +198,8 @@ class Snapshots(Cuts):
             case ReadPage(start=start, end=end, limit=limit, reverse=reverse):
                 return await self._read(request, start, end, min(limit, PAGE_ITEMS), reverse)
         known = [each for each in self._addresses() if each in request.addresses]
-        await gather(partial(self._confirm, cbor2.dumps([request.method, request.id[:16]])), known)
+        body = cbor2.dumps([request.method, request.id[:16]])
+        await gather(partial(self._others.ask, name=SNAPSHOT_CALL, body=body, timeout_s=ROUND_S / 2), known)
         return None
 
     async def _open(self, span: Span, pause_s: float) -> list[Any]:
@@ -213,10 +214,6 @@ class Snapshots(Cuts):
             self._opening -= 1
             self._tell([each for each in self._addresses() if each not in used], RELEASE, id_)
         return [id_, round_, [[pin.start, pin.address, pin.group] for pin in pins]]
-
-    async def _confirm(self, request: bytes, address: str) -> None:
-        with trio.move_on_after(ROUND_S / 2), suppress(MultiraftError):
-            await self._host.call(address, SNAPSHOT_CALL, request)
 
     async def _read(self, read: PinRead, *rest: object) -> Any:
         address, group = read.address, read.group

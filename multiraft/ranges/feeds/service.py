@@ -30,7 +30,7 @@ from multiraft.ranges.requests.tasks import gather
 from multiraft.runtime.shares import slots
 
 READERS_MAX: Final = 32
-"""Feeds of this host that collect a page at the same time, which bounds their memory. See `Slots`."""
+"""Feeds of this host that collect a page at the same time, which bounds their memory. See `slots`."""
 READ: Final = "ranges-changes"
 WATCH: Final = "ranges-changes-wait"
 """RPC methods: a page, without waiting; a long poll, without changes, so a slow reader holds no memory."""

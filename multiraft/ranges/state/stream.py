@@ -79,20 +79,24 @@ def write_stream(
     total = 0
     for rows, values in blocks:
         check_items(rows, values)  # better to stop this replica than the healthy one that would receive it
-        flat = rows + values
-        flat[::2], flat[1::2] = rows, values
         total += len(rows)
-        yield encode_block(flat)
+        yield encode_block(interleaved(rows, values))
     yield stream_end(total)
 
 
-def in_blocks(found: Iterable[Row], at: int = NUMBER.size) -> Iterator[Block]:
-    """Collect single rows, without their first `at` bytes."""
+def interleaved(rows: list[Any], values: list[Any]) -> list[Any]:
+    flat = rows + values
+    flat[::2], flat[1::2] = rows, values
+    return flat
+
+
+def in_blocks(found: Iterable[tuple[bytes, Any]], at: int = NUMBER.size) -> Iterator[Block]:
+    """Collect single rows, without their first `at` bytes. In an incremental backup a value may be None."""
     rows, values, size = list[bytes](), list[bytes](), 0
     for row, value in found:
         rows.append(row[at:])
         values.append(value)
-        size += len(row) + len(value)
+        size += len(row) + len(value or b"")
         if size >= BLOCK_BYTES or len(rows) >= BLOCK_ROWS:
             yield rows, values
             rows, values, size = [], [], 0

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from contextlib import suppress
 from typing import Any, Final
 
 import attrs
 import cbor2
-import trio
 
 from multiraft.cluster.range_list import HOT
-from multiraft.errors import MultiraftError
 from multiraft.ranges.display import key_text
 from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.requests.samples import Samples
@@ -44,9 +41,8 @@ class HotKeys:
         return cbor2.dumps([{name: each.rates() for name, each in self._samples.items()}, functions])
 
     async def _ask(self, address: str) -> Any:
-        with trio.move_on_after(TIMEOUT_S), suppress(MultiraftError):
-            return cbor2.loads(await self._host.call(address, SAMPLES, b""))
-        return None
+        answer = await self._peers.others.ask(address, SAMPLES, timeout_s=TIMEOUT_S)
+        return None if answer is None else cbor2.loads(answer)
 
     async def _all(self, _: bytes) -> bytes:
         addresses = [self._host.address, *self._peers.others.addresses()]
