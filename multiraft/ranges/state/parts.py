@@ -125,10 +125,8 @@ class Parts:
     def by_sum(self, iterate: Iterate, start: int) -> Iterator[Row]:
         """Rows of the "h" table, from a sum on."""
         first = start.to_bytes(SUM_BYTES, "big")
-        return self._merged(
-            [(space, iterate(space.order + first, after(space.order))) for space in self._different()],
-            KEY_AT + SUM_BYTES,
-        )
+        tables = [iterate(space.order + first, after(space.order)) for space in self._different()]
+        return self._merged(tables, KEY_AT + SUM_BYTES)
 
     def by_anchor(self, iterate: Iterate) -> Iterator[Row]:
         """Rows of the "y" table, as of the call."""
@@ -139,10 +137,8 @@ class Parts:
     def by_moment(self, iterate: Iterate, start: int, end: int = (1 << 64) - 1) -> Iterator[Row]:
         """Rows of the "x" table, from a moment on."""
         first, last = NUMBER.pack(start), NUMBER.pack(end)
-        return self._merged(
-            [(space, iterate(space.moments + first, space.moments + last)) for space in self._different()],
-            KEY_AT + NUMBER.size,
-        )
+        tables = [iterate(space.moments + first, space.moments + last) for space in self._different()]
+        return self._merged(tables, KEY_AT + NUMBER.size)
 
     def sample(self, iterate: Iterate, start: int = 0) -> Iterator[tuple[bytes, bytes | None]]:
         """Sums and keys in the order of sums; None: that one is another group's. Those are not stepped over:
@@ -196,20 +192,13 @@ class Parts:
     def _different(self) -> list[Space]:
         return [*{space.number: space for space in self.spaces}.values()]
 
-    def _merged(self, tables: list[tuple[Space, Iterator[Row]]], at: int) -> Iterator[Row]:
+    def _merged(self, tables: list[Iterator[Row]], at: int) -> Iterator[Row]:
         """The group's rows of several spaces, in one order. `at`: where the key begins in them."""
-        if not self.shared:
-            return tables[0][1]
+        if self.shared and (keys := self.keys) is not None:
+            tables = [(row for row in rows if row[0][at:] in keys) for rows in tables]
         if len(tables) == 1:
-            return self._own(tables[0][1], at)
-        return merge(*(self._of(*table, at) for table in tables), key=_place)
-
-    def _own(self, rows: Iterator[Row], at: int) -> Iterator[Row]:
-        keys = self.keys
-        return rows if keys is None else (row for row in rows if row[0][at:] in keys)
-
-    def _of(self, space: Space, rows: Iterator[Row], at: int) -> Iterator[Row]:
-        return (row for row in self._own(rows, at) if self.of(row[0][at:]).number == space.number)
+            return tables[0]
+        return (row for row in merge(*tables, key=_place) if row[0].startswith(self.of(row[0][at:]).start))
 
 
 def _place(row: Row) -> bytes:

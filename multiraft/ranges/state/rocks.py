@@ -200,13 +200,9 @@ class Database:
             options.set_disable_auto_compactions(not self._merging)
             # By name, or a folder that was there before goes on with its own options, which lack the filters.
             self._db = Rdict(path, options, column_families={"default": options})
-        self._written = 0
-        self._flushed = 0
-
-    @property
-    def written(self) -> int:
+        self.written = 0
         """How many writes there were since the folder was opened."""
-        return self._written
+        self._flushed = 0
 
     def get(self, row: bytes) -> bytes | None:
         """Return a row's value, or None."""
@@ -228,26 +224,28 @@ class Database:
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows`, all or none; None deletes one."""
-        self._with_room(lambda: self._commit(WriteBatch(raw_mode=True), rows))
+        self._with_room(lambda: self._commit(rows))
 
     def replace(self, start: bytes, end: bytes, rows: Mapping[bytes, bytes | None]) -> None:
         """Delete all rows from `start`, included, to `end`, excluded, and write `rows`; all or none."""
+        self._with_room(lambda: self._commit(rows, (start, end)))
 
-        def write() -> None:
-            batch = WriteBatch(raw_mode=True)
-            batch.delete_range(start, end)
-            self._commit(batch, rows)
-
-        self._with_room(write)
-
-    def _commit(self, batch: WriteBatch, rows: Mapping[bytes, bytes | None]) -> None:
-        _added(batch, rows)
+    def _commit(self, rows: Mapping[bytes, bytes | None], deleted: tuple[bytes, bytes] | None = None) -> None:
+        batch = WriteBatch(raw_mode=True)
+        if deleted is not None:
+            batch.delete_range(*deleted)
+        put, delete = batch.put, batch.delete
+        for row, value in rows.items():
+            if value is None:
+                delete(row)
+            else:
+                put(row, value)
         with self._version_lock:
             if self._gaps.edges:
                 self._gaps = self._gaps.after_write(rows)
             self._version += 1
             self._db.write(batch, self._unlogged)
-            self._written += 1
+            self.written += 1
 
     def flush(self, writes: int | None = None) -> None:
         """Return when all that was written before the call would survive a power cut.
@@ -255,11 +253,11 @@ class Database:
         Args:
             writes: That the first so many do is enough.
         """
-        asked = self._written if writes is None else writes
+        asked = self.written if writes is None else writes
         with self._lock:  # another thread's flush, for which this one waited, may have been enough
             if self._flushed >= asked:
                 return
-            upto = self._written
+            upto = self.written
             self._with_room(self._db.flush)
             self._flushed = upto
 
@@ -682,16 +680,6 @@ def _open_files_max() -> int:
     return (
         OPEN_FILES_MAX if limit == resource.RLIM_INFINITY else min(OPEN_FILES_MAX, limit // OPEN_FILES_SHARE)
     )
-
-
-def _added(batch: WriteBatch, rows: Mapping[bytes, bytes | None]) -> WriteBatch:
-    put, delete = batch.put, batch.delete
-    for row, value in rows.items():
-        if value is None:
-            delete(row)
-        else:
-            put(row, value)
-    return batch
 
 
 def _free(path: str) -> int:
