@@ -401,36 +401,32 @@ class Membership:
         return int.from_bytes(hashlib.sha256(listed).digest()[:8], "big") % MEMBER_ID_MAX + 1
 
     @staticmethod
+    @lru_cache(SHARED_MAX)
     def decode(data: bytes) -> Membership:
         """Groups with equal members share what this returns.
 
         Raises: ValueError when `data` is not what `encode` made; LaterVersion.
         """
-        return _membership(data)
-
-
-@lru_cache(SHARED_MAX)
-def _membership(data: bytes) -> Membership:
-    try:
-        version, rows, *rest = unpack(data, "a group's list of members")
-        members = [Member(int(i), str(address), Role(role)) for i, address, role in rows]
-        keys, added, halves, frozen, unions, spent, sealed = filled(
-            rest, None, version, (), None, (), 0, False
-        )
-        by_id = {member.id: member for member in members}
-        return Membership(
-            by_id,
-            int(version),
-            keys_of(keys),
-            int(added),
-            tuple(map(Half.decoded, halves)),
-            None if frozen is None else freeze_of(frozen),
-            tuple(map(Union.decoded, unions)),
-            int(spent),
-            bool(sealed),
-        )
-    except (TypeError, ValueError) as error:
-        raise ValueError(f"not a membership: {error}") from None
+        try:
+            version, rows, *rest = unpack(data, "a group's list of members")
+            members = [Member(int(i), str(address), Role(role)) for i, address, role in rows]
+            keys, added, halves, frozen, unions, spent, sealed = filled(
+                rest, None, version, (), None, (), 0, False
+            )
+            by_id = {member.id: member for member in members}
+            return Membership(
+                by_id,
+                int(version),
+                keys_of(keys),
+                int(added),
+                tuple(map(Half.decoded, halves)),
+                None if frozen is None else freeze_of(frozen),
+                tuple(map(Union.decoded, unions)),
+                int(spent),
+                bool(sealed),
+            )
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"not a membership: {error}") from None
 
 
 def _is_over(member: MemberId, members: Mapping[MemberId, Member], spent: MemberId) -> bool:

@@ -90,18 +90,37 @@ class GroupMeta:
         return pack(self.member_id, self.generation, dict(self.limits), self.removed, *rest, since=since)
 
     @staticmethod
+    @lru_cache(SHARED_MAX)
     def decode(data: bytes) -> GroupMeta:
         """Groups with equal metas share what this returns.
 
         Raises: ValueError when `data` is not what `encode` made; LaterVersion.
         """
-        return _meta(data)
+        try:
+            fields = unpack(data, "a group's metadata")
+            member_id, generation, limits, removed, former, hosts, forgotten, *more = fields
+            origin, spared, suspects, replacing = filled(more, 0, 0, (), False)
+            return GroupMeta(
+                int(member_id),
+                int(generation),
+                {str(name): int(value) for name, value in limits.items()},
+                bool(removed),
+                {int(each): int(last) for each, last in former},
+                {int(member): int(host) for member, host in hosts.items()},
+                str(forgotten),
+                Origin(origin),
+                int(spared),
+                decode_members(suspects),
+                bool(replacing),
+            )
+        except (AttributeError, TypeError, ValueError) as error:
+            raise ValueError(f"not a group's metadata: {error}") from None
 
 
 @lru_cache(SHARED_MAX)
 def with_hosts(encoded: bytes, *hosts: tuple[MemberId, int]) -> GroupMeta:
     """A meta with other `hosts`: one for all groups that know the same."""
-    return _meta(attrs.evolve(_meta(encoded), hosts=dict(hosts)).encode())
+    return GroupMeta.decode(attrs.evolve(GroupMeta.decode(encoded), hosts=dict(hosts)).encode())
 
 
 def encode_members(members: Iterable[Member]) -> list[tuple[int, str, str]]:
@@ -119,26 +138,3 @@ def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
         "or is an old copy. Mount the original directory. If it is lost, remove the member from the group, "
         "remove the group from this host, and join again"
     )
-
-
-@lru_cache(SHARED_MAX)
-def _meta(data: bytes) -> GroupMeta:
-    try:
-        fields = unpack(data, "a group's metadata")
-        member_id, generation, limits, removed, former, hosts, forgotten, *more = fields
-        origin, spared, suspects, replacing = filled(more, 0, 0, (), False)
-        return GroupMeta(
-            int(member_id),
-            int(generation),
-            {str(name): int(value) for name, value in limits.items()},
-            bool(removed),
-            {int(each): int(last) for each, last in former},
-            {int(member): int(host) for member, host in hosts.items()},
-            str(forgotten),
-            Origin(origin),
-            int(spared),
-            decode_members(suspects),
-            bool(replacing),
-        )
-    except (AttributeError, TypeError, ValueError) as error:
-        raise ValueError(f"not a group's metadata: {error}") from None

@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
 from multiraft.interfaces import Clock, Tracer
 from multiraft.raft.core import RaftRole
 from multiraft.raft.quorum import INFINITE
@@ -72,33 +74,22 @@ class Traces:
             trace.look(now)
 
 
+@attrs.define(eq=False)
 class Trace:
     """One proposal, and when it was seen at each stage."""
 
-    __slots__ = (
-        "_entry",
-        "_index",
-        "agreed",
-        "began",
-        "context",
-        "group",
-        "placed",
-        "proposed",
-        "stored",
-        "tries",
-        "waiter",
-    )
-
-    def __init__(self, group: Group, waiter: Waiter, context: object, began: float) -> None:
-        self.group, self.waiter, self.context, self.began = group, waiter, context, began
-        self.tries = 0
-        self.proposed: float | None = None
-        self.placed: float | None = None
-        self.stored: float | None = None
-        self.agreed: float | None = None
-        self._entry = -1
-        """Its number among the proposals of this host (proposals.py)."""
-        self._index: Index = 0
+    group: Group
+    waiter: Waiter
+    context: object
+    began: float
+    tries: int = 0
+    proposed: float | None = None
+    placed: float | None = None
+    stored: float | None = None
+    agreed: float | None = None
+    _entry: int = -1
+    """Its number among the proposals of this host (proposals.py)."""
+    _index: Index = 0
 
     def look(self, now: float) -> None:
         group = self.group
