@@ -1,10 +1,13 @@
 """The interleavings for which docs/spec/Commit.tla needs its rules. Each checks only what clients see."""
 
+from functools import partial
+
 import cbor2
 import trio
 
 from multiraft.errors import OutcomeUnknown
 from multiraft.groups.later import Later
+from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.model.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.requests.queue import ABORT_S
@@ -269,7 +272,7 @@ async def backup_between_commit_and_resolve(stage):
 
 async def writes_between_the_pins_of_two_hosts(stage):
     """In the second round, A is pinned before two writes, and B after them, as if by a slower host."""
-    real, serve, slower = Backups._round, Backups.serve, b"the slower host"
+    real, local, slower = Backups._round, stage.db._local, b"the slower host"
 
     async def round_(self, addresses, id_, number, _pause_s, timeout_s):
         early = await real(self, addresses, id_, number, 0, timeout_s)
@@ -279,13 +282,13 @@ async def writes_between_the_pins_of_two_hosts(stage):
         late = await real(self, addresses, slower, number, 0, timeout_s)
         return [*early[:-1], late[-1]]
 
-    async def relay(self, body):
+    async def relay(body):
         method, id_, *rest = cbor2.loads(body)
         is_of_b = method == "read" and rest[2] == stage.db.cluster.router.find(B).id
-        return await serve(self, cbor2.dumps([method, slower if is_of_b else id_, *rest]))
+        return await local.backups.serve(cbor2.dumps([method, slower if is_of_b else id_, *rest]))
 
     stage.patch.setattr(Backups, "_round", round_)
-    stage.patch.setattr(Backups, "serve", relay)
+    stage.patch.setattr(local, "write_backup", partial(write_backup, relay))
     with backups(stage.db, pause_s=2) as take:
         expect("the backup", await take(), {}, {A: b"cause"}, {A: b"cause", B: b"effect"})
 
