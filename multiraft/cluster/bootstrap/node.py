@@ -60,7 +60,8 @@ class Node:
         self._unfit: Callable[[], str | None] = lambda: None
         self.is_new = not host.groups
         """Whether the host started without any group."""
-        spans = dict[GroupId, KeyRange]()  # of the groups at startup, with a `PeersConfig`
+        self.initial_spans = spans = dict[GroupId, KeyRange]()
+        """Key ranges of the groups at startup, with a `PeersConfig`. Complete once the node is ready."""
         peers = config if isinstance(config, PeersConfig) else None
         home = Home(host, peers.state if peers else None, joins=bool(config.join))
         request = DirectoryRequest() if peers else None
