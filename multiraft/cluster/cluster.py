@@ -46,13 +46,12 @@ from multiraft.cluster.tailing import ENTRIES, Tailing
 from multiraft.config import dialable
 from multiraft.entries import RangeEntries
 from multiraft.errors import (
-    HostClosed,
     MembershipRejected,
-    MultiraftError,
     NoLeader,
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
+from multiraft.host.asking import try_call
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Role
 from multiraft.units import with_sizes
@@ -442,16 +441,10 @@ class Cluster(Joining):
             return None  # another one is there
         if row.address == self.host.address:
             return sum(group != DIRECTORY for group in self.host.groups)
-        with trio.move_on_after(patience_s):
-            try:
-                found = cbor.loads(await self.host.call(row.address, COPIES, b""))
-                is_other = row.id not in (0, self.host.met(row.address))  # a new folder that waits there
-                return None if found is None or is_other else int(found)
-            except HostClosed:
-                raise
-            except MultiraftError:
-                return None
-        return None
+        answer = await try_call(self.host, row.address, COPIES, b"", patience_s)
+        is_other = row.id not in (0, self.host.met(row.address))  # a new folder that waits there
+        found = None if answer is None else cbor.loads(answer)
+        return None if found is None or is_other else int(found)
 
     async def _tell(self, *command: object) -> None:
         """Change the table, and wait until it is changed here."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import attrs
@@ -13,7 +12,7 @@ from multiraft import cbor
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.sizing.splitter import Splitter
-from multiraft.errors import MultiraftError
+from multiraft.host.asking import ask_each
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 
@@ -61,19 +60,13 @@ class RangeList:
 
     async def ask_leaders(self, page: list[RangeInfo]) -> None:
         """Fill in leaders and sizes. Unreachable hosts and older releases are skipped."""
-
-        async def ask(address: str) -> None:
-            with suppress(MultiraftError):
-                request = cbor2.dumps([each.id for each in page])
-                sizes = dict(cbor.loads(await self._router.host.call(address, SIZES, request)))
-                for each in page:
-                    if each.id in sizes:
-                        each.leader, each.size = address, sizes[each.id]
-
-        with trio.move_on_after(TIMEOUT_S):
-            async with trio.open_nursery() as nursery:
-                for address in {address for each in page for address in each.replicas}:
-                    nursery.start_soon(ask, address)
+        addresses = {address for each in page for address in each.replicas}
+        answers = await ask_each(self._router.host, addresses, SIZES, [each.id for each in page], TIMEOUT_S)
+        for address, answer in answers.items():
+            sizes = dict(answer)
+            for each in page:
+                if each.id in sizes:
+                    each.leader, each.size = address, sizes[each.id]
 
     async def _sizes(self, body: bytes) -> bytes:
         host, found = self._router.host, {}

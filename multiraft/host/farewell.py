@@ -23,10 +23,11 @@ from typing import Final
 import trio
 
 from multiraft.errors import HostUnreachable, MultiraftError
-from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.asking import ask_once
 from multiraft.host.call_frames import CallFrames
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
+from multiraft.runtime.tasks import run_each
 
 CLOSES: Final = "call-closing"
 """The topic of that question."""
@@ -81,29 +82,18 @@ class Farewell:
             with trio.move_on_after(AGAIN_S):
                 while any(each.up is None for each in opening):  # noqa: ASYNC110 - rare, and once
                     await trio.sleep(LOOK_S)
-            await self._ask_all()
+            await run_each(self._ask, self._questions.linked(), SILENT_S)
             while self._at_work():  # noqa: ASYNC110 - many tasks, at the end of a host's life
                 await trio.sleep(LOOK_S)
-            await self._ask_all()
-
-    async def _ask_all(self) -> None:
-        async with trio.open_nursery() as nursery:
-            for address in self._questions.linked():
-                nursery.start_soon(self._ask, address)
+            await run_each(self._ask, self._questions.linked(), SILENT_S)
 
     async def _ask(self, address: str) -> None:
-        with trio.move_on_after(SILENT_S):
-            while self._questions.met(address):
-                waiter = TaskWaiter()
-                number = self._questions.ask(address, CLOSES, b"", waiter)
-                try:
-                    with trio.move_on_after(AGAIN_S), suppress(MultiraftError):  # this host may fail now
-                        await waiter.wait()
-                        return
-                finally:
-                    self._questions.forget(number)
-                if self._questions.silent_s(address):
-                    return  # it may stand still, and all others would wait with it
+        while self._questions.met(address):
+            with suppress(MultiraftError):  # this host may fail now
+                if await ask_once(self._questions, address, CLOSES, b"", AGAIN_S) is not None:
+                    return
+            if self._questions.silent_s(address):
+                return  # it may stand still, and all others would wait with it
 
     # --- another host closes ------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
-from typing import Final, cast
+from typing import Final
 
 import cbor2
 import trio
@@ -12,9 +12,10 @@ from multiraft.backoff import Backoff
 from multiraft.environment import Departed
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.group import Group
-from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.asking import ask_once
 from multiraft.host.founding import TOPIC, Founding, Plan, Told, Verdict, judge
 from multiraft.peers.questions import Questions
+from multiraft.runtime.tasks import run_each
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, MemberId
 
@@ -66,29 +67,18 @@ class Founder:
         body = cbor2.dumps(groups)
         closed: list[MultiraftError] = []
 
-        async def ask(address: str, scope: trio.CancelScope) -> None:
+        async def ask(address: str) -> None:
             backoff = Backoff(ASK_AGAIN_S_MIN, ASK_AGAIN_S_MAX)
             try:
                 while answers[address] is None:
-                    answers[address] = await self._ask(address, body, backoff.failed())
+                    answer = await ask_once(self._questions, address, TOPIC, body, backoff.failed())
+                    answers[address] = None if answer is None else Told.decode(answer)
             except MultiraftError as error:  # this host ends
                 closed.append(error)
                 scope.cancel()
 
-        with trio.move_on_after(ROUND_S):
-            async with trio.open_nursery() as nursery:
-                for address in others:
-                    nursery.start_soon(ask, address, nursery.cancel_scope)
+        with trio.move_on_after(ROUND_S) as scope:
+            await run_each(ask, others)
         if closed:
             raise closed[0]
         return answers
-
-    async def _ask(self, address: str, body: bytes, patience: float) -> Told | None:
-        waiter = TaskWaiter()
-        number = self._questions.ask(address, TOPIC, body, waiter)
-        try:
-            with trio.move_on_after(patience):
-                return Told.decode(cast("bytes", await waiter.wait()))
-        finally:
-            self._questions.forget(number)
-        return None

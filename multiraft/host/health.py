@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from heapq import nsmallest
 from itertools import groupby, islice
 from math import inf
@@ -23,11 +24,12 @@ from multiraft.groups.causes import stop_reason
 from multiraft.groups.checks import is_inconsistent
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
-from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.asking import ask_once
 from multiraft.membership.failures import REASON_MAX
 from multiraft.peers.questions import Questions
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import ProgressState
+from multiraft.runtime.tasks import run_each
 from multiraft.status import (
     RANGES_MAX,
     TROUBLES_MAX,
@@ -153,23 +155,15 @@ class HealthCheck:
         quiet = [each.peer.address for each in sessions if each.is_open and not (each.led or each.followed)]
         before = self._unanswered
         self._unanswered = {address: before[address] for address in quiet if address in before}
-        async with trio.open_nursery() as nursery:
-            for address in quiet:
-                nursery.start_soon(self._ask_one, address)
+        await run_each(self._ask_one, quiet)
 
     async def _ask_one(self, address: str) -> None:
-        waiter, asked = TaskWaiter(), self._host.clock.now()
-        number = self._questions.ask(address, ALIVE, b"", waiter)
-        try:
-            with trio.move_on_after(ANSWER_S / 10 if address in self._unanswered else ANSWER_S):
-                await waiter.wait()
+        asked, timeout_s = self._host.clock.now(), ANSWER_S / 10 if address in self._unanswered else ANSWER_S
+        with suppress(MultiraftError):  # this host closes
+            if await ask_once(self._questions, address, ALIVE, b"", timeout_s) is None:
+                self._unanswered.setdefault(address, asked)
+            else:
                 self._unanswered.pop(address, None)
-                return
-            self._unanswered.setdefault(address, asked)
-        except MultiraftError:
-            return  # this host closes
-        finally:
-            self._questions.forget(number)
 
 
 class _Look:

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from itertools import islice
-from typing import Final, cast
+from typing import Final
 
 import cbor2
 import trio
@@ -21,10 +21,11 @@ from multiraft.errors import MemberForgotten, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.groups.guard import WRITING
 from multiraft.groups.host_state import HostState
-from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.asking import ask_once
 from multiraft.host.upper import UpperLayers
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
+from multiraft.runtime.tasks import run_each
 from multiraft.types import DIRECTORY, GroupId, MemberId
 
 NOT_RUNNING: Final = "not-running"
@@ -162,19 +163,16 @@ class Readiness:
             for address in heard.intersection(addresses):
                 asked[address].append(group)
         self._not_running = {each: self._not_running.get(each, frozenset()) for each in asked}
-        with trio.move_on_after(ANSWER_S):
-            async with trio.open_nursery() as nursery:
-                for address, ids in sorted(asked.items()):
-                    nursery.start_soon(self._ask_one, address, ids)
 
-    async def _ask_one(self, address: str, ids: list[GroupId]) -> None:
-        waiter = TaskWaiter()
-        number = self._questions.ask(address, NOT_RUNNING, cbor2.dumps(ids), waiter)
-        try:
+        async def ask(address: str) -> None:
             with suppress(MultiraftError, cbor2.CBORDecodeError, TypeError, ValueError):
-                self._not_running[address] = {*cbor.loads(cast("bytes", await waiter.wait()))}
-        finally:
-            self._questions.forget(number)
+                body = cbor2.dumps(asked[address])
+                if (
+                    answer := await ask_once(self._questions, address, NOT_RUNNING, body, ANSWER_S)
+                ) is not None:
+                    self._not_running[address] = {*cbor.loads(answer)}
+
+        await run_each(ask, sorted(asked))
 
     def _answer(self, _: Hello, body: bytes) -> bytes | None:
         groups, hung = self._host.groups, self._in_one_call(self._patience_s)

@@ -2,38 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from typing import Any, Final
 
 import cbor2
 import trio
 
 from multiraft.admin import metrics
-from multiraft.cbor import loads
-from multiraft.errors import MultiraftError
+from multiraft.host.asking import ask_each
 from multiraft.host.host import Host
 
 READY: Final = "machine-ready"
 METRICS: Final = "machine-metrics"
 ANSWER_S: Final = 2.0
-
-
-async def ask_each(
-    host: Host, addresses: Iterable[str], name: str, request: object, timeout_s: float = ANSWER_S
-) -> dict[str, Any]:
-    """Call hosts concurrently, in CBOR, and return the answers that arrive in time, by address."""
-    answers, body = {}, cbor2.dumps(request)
-
-    async def ask(address: str) -> None:
-        with suppress(MultiraftError):
-            answers[address] = loads(await host.call(address, name, body))
-
-    with trio.move_on_after(timeout_s):
-        async with trio.open_nursery() as nursery:
-            for address in addresses:
-                nursery.start_soon(ask, address)
-    return answers
 
 
 class Siblings:
@@ -57,14 +38,14 @@ class Siblings:
     async def ask_others(self, name: str, request: object) -> list[Any]:
         """Return the answers of the other hosts that are running."""
         others = [each for each in self._reachable() if each != self._host.address]
-        return [*(await ask_each(self._host, others, name, request)).values()]
+        return [*(await ask_each(self._host, others, name, request, ANSWER_S)).values()]
 
     def _reachable(self) -> list[str]:
         return [each for each in self._addresses if not self._host.is_silent(each)]
 
     async def readiness(self) -> tuple[Sequence[str], Sequence[str]]:
         """The reasons and notes of `/ready`."""
-        answers = await ask_each(self._host, self._reachable(), READY, None)
+        answers = await ask_each(self._host, self._reachable(), READY, None, ANSWER_S)
         reasons, notes = list[str](), list[str]()
         for address in self._addresses:
             its_reasons, its_notes, *_ = answers.get(address, (["it is starting or does not answer"], []))
@@ -74,6 +55,6 @@ class Siblings:
 
     async def metrics(self, accept: str) -> tuple[bytes, str]:
         """The page and its content type. A host with stalled storage counts as silent, yet it answers."""
-        answers = await ask_each(self._host, self._addresses, METRICS, None)
+        answers = await ask_each(self._host, self._addresses, METRICS, None, ANSWER_S)
         by_process = {address: answers.get(address) for address in self._addresses}
         return await trio.to_thread.run_sync(metrics.combined, by_process, accept)

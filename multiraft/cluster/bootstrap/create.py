@@ -25,6 +25,7 @@ from multiraft.host.host import Host
 from multiraft.host.saved import overlapping, why_incomplete
 from multiraft.label import write_label
 from multiraft.logs import get_logger
+from multiraft.runtime.tasks import run_each
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
@@ -125,20 +126,15 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, is_p
         await run_in_thread(begin_restore, host.config.data_dir, files, [*host.groups])
     if kept := files.keys() & host.groups.keys():
         log.warning("not restoring the groups that this host already has", groups=len(kept), backup=folder)
-    limit = trio.CapacityLimiter(AT_ONCE)
     failed: list[str] = []
 
-    async def restore(group_id: GroupId, file: Path) -> None:
-        async with limit:
-            try:
-                await host.restore_group(group_id, snapshot=file)
-            except MultiraftError as error:
-                failed.append(f"group {group_id}: {error}")
+    async def restore(group_id: GroupId) -> None:
+        try:
+            await host.restore_group(group_id, snapshot=files[group_id])
+        except MultiraftError as error:
+            failed.append(f"group {group_id}: {error}")
 
-    async with trio.open_nursery() as nursery:
-        for group_id, file in files.items():
-            if group_id not in host.groups:
-                nursery.start_soon(restore, group_id, file)
+    await run_each(restore, [each for each in files if each not in kept], at_once=AT_ONCE)
     if failed:
         raise ConfigError("restore", failed[0])
     _check_keys({group_id: key_range(host.group(group_id)) for group_id in files}, folder, all_keys)

@@ -32,8 +32,10 @@ from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.site import Site
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.host.asking import ask_each
 from multiraft.host.host import Host
 from multiraft.logs import get_logger
+from multiraft.runtime.tasks import run_each
 from multiraft.types import Member, Role
 
 CALL: Final = "kv-founders"
@@ -118,22 +120,7 @@ class DirectoryFounding:
         self, addresses: set[str], *, wanted: bool = False
     ) -> Mapping[str, tuple[int, bytes | None]]:
         """The id of each host there that answers, and what it knows of the founders."""
-        answers: dict[str, tuple[int, bytes | None]] = {}
-
-        async def ask(address: str) -> None:
-            try:
-                id_, founders = cbor.loads(await self._host.call(address, CALL, cbor2.dumps(wanted)))
-            except HostClosed:
-                raise
-            except MultiraftError:
-                return  # it counts as one that does not answer
-            answers[address] = id_, founders
-
-        with trio.move_on_after(ANSWER_S):
-            async with trio.open_nursery() as nursery:
-                for address in addresses - {self._host.address}:
-                    nursery.start_soon(ask, address)
-        return answers
+        return await ask_each(self._host, addresses - {self._host.address}, CALL, wanted, ANSWER_S)
 
     async def _asked(self, body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
@@ -213,14 +200,10 @@ async def say_address(host: Host) -> None:
     alone = (group for group in host.groups.values() if is_member(group) and len(present(group)) == 1)
     moved = [group for group in alone if group.members[group.member_id].address != host.address]
 
-    async def tell() -> None:
-        while moved:
-            group = moved.pop()
-            try:
-                await group.update_member(group.member_id, address=host.address)
-            except MultiraftError as error:
-                log.warning("a group still has this host's old address", group=group.id, reason=str(error))
+    async def tell(group: Group) -> None:
+        try:
+            await group.update_member(group.member_id, address=host.address)
+        except MultiraftError as error:
+            log.warning("a group still has this host's old address", group=group.id, reason=str(error))
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(moved), TOLD_AT_ONCE)):
-            nursery.start_soon(tell)
+    await run_each(tell, moved, at_once=TOLD_AT_ONCE)

@@ -22,6 +22,7 @@ from multiraft.groups.later import Later
 from multiraft.host.host import Host
 from multiraft.label import Label
 from multiraft.logs import get_logger
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-which"
@@ -108,15 +109,11 @@ async def _is_renamed(host: Host, old: Label, hosts: Sequence[str]) -> bool:
                 {*each.application} & {*label.application} and not each.other_application(label)
                 for each in (old, host.upper.label)
             ):
-                found.set()
-                nursery.cancel_scope.cancel()
+                found.cancel()
 
-    found = trio.Event()
-    with trio.move_on_after(ANSWER_S):
-        async with trio.open_nursery() as nursery:
-            for address in hosts:
-                nursery.start_soon(ask, address)
-    return found.is_set()
+    with trio.CancelScope() as found:
+        await run_each(ask, hosts, ANSWER_S)
+    return found.cancel_called
 
 
 async def why_unlike(host: Host, runs: str, peers: Sequence[str]) -> str | None:

@@ -31,6 +31,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.host_state import as_keeper
 from multiraft.logs import get_logger
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, Role
 
 JOIN: Final = "cluster-join"
@@ -84,9 +85,7 @@ class Joining:
         """A host wants to be in the table."""
         id_, address, empty, groups, *site = cbor.loads(body)  # as `_enter_by` made it
         if empty and awaits_folder(self.host, self.router.table, id_, address) is not None:
-            async with trio.open_nursery() as nursery:
-                for partner in unmet_partners(self.host, self.router.table, address):
-                    nursery.start_soon(self._meet, partner)
+            await run_each(self._meet, unmet_partners(self.host, self.router.table, address), ANSWER_S)
         group = self.host.groups.get(DIRECTORY)
         if not belongs(self.router, id_, address, groups):
             return cbor2.dumps(STRANGE)
@@ -106,7 +105,7 @@ class Joining:
             return cbor2.dumps(str(error))
 
     async def _meet(self, address: str) -> None:
-        with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
+        with suppress(MultiraftError):
             await self.host.call(address, RUNS, b"")
 
     async def enter(

@@ -18,6 +18,7 @@ from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.logs import get_logger
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange
 
 POLL_S: Final = 0.01
@@ -85,27 +86,21 @@ async def tell_keys(host: Host, state: BootstrapState, ranges: Ranges) -> None:
     if not keyless(host) or claimed(host, state) != ranges.fingerprint():
         return
     spans, reasons, logged = _free(host, ranges.spans()), list[str](), ""
-    turns = trio.Semaphore(AT_ONCE)
 
-    async def tell(group: Group, keys: KeyRange) -> None:
+    async def tell(group: Group) -> None:
         try:
-            await group.set_key_range(keys)
+            await group.set_key_range(spans[group.id])
         except HostClosed:
             pass  # the next round finds no group that runs
         except MultiraftError as error:
             reasons.append(str(error))
-        finally:
-            turns.release()
 
     while waiting := [group for group in keyless(host) if group.id in spans]:
         if reasons and reasons[-1] != logged:
             logged = reasons[-1]
             log.info("groups of an earlier version cannot split yet", groups=len(waiting), reason=logged)
         reasons.clear()
-        async with trio.open_nursery() as nursery:
-            for group in waiting:
-                await turns.acquire()
-                nursery.start_soon(tell, group, spans[group.id])
+        await run_each(tell, waiting, at_once=AT_ONCE)
         await trio.sleep(AGAIN_S if reasons else POLL_S)
     if not keyless(host):
         log.info("groups of an earlier version now have key ranges and can split and merge")

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import accumulate, chain, islice
+from itertools import accumulate, islice
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
@@ -28,6 +28,7 @@ from multiraft.errors import MultiraftError
 from multiraft.groups.later import Later
 from multiraft.host.host import Host
 from multiraft.protocols import RELAY_PROTOCOL
+from multiraft.runtime.tasks import run_each
 from multiraft.types import DIRECTORY, Role
 
 NOTICE: Final = "cluster-notice"
@@ -221,15 +222,7 @@ class Polled(Generic[T]):
         distant = far(host, addresses)
         self.hearsay = self.hearsay.intersection(addresses) | distant
         known = distant if again else distant | (self.facts.keys() - self.hearsay)
-        left = (each for each in addresses if each not in known)
-
-        async def ask_in_turn(first: str) -> None:
-            for address in chain([first], left):
-                await ask(address)
-
-        async with trio.open_nursery() as nursery:
-            for address in islice(left, ASKED_MAX):
-                nursery.start_soon(ask_in_turn, address)
+        await run_each(ask, (each for each in addresses if each not in known), at_once=ASKED_MAX)
         directory = host.groups.get(DIRECTORY)
         leader = None if directory is None else directory.leader
         is_due = distant and trio.current_time() >= self._relay_at

@@ -56,6 +56,7 @@ from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.host.asking import try_call
 from multiraft.logs import get_logger
 from multiraft.moved import gained_fields
 from multiraft.protocols import CALLS_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL
@@ -255,15 +256,8 @@ class Overseer:
         return await self._send(report, leader.address)
 
     async def _send(self, report: Report, address: str) -> bool:
-        with trio.move_on_after(CALL_S):
-            try:
-                answer = await self._host.call(address, REPORT, cbor2.dumps(report.encoded()))
-                return self._take(cbor.loads(answer))
-            except HostClosed:
-                raise
-            except MultiraftError:
-                return False
-        return False
+        answer = await try_call(self._host, address, REPORT, cbor2.dumps(report.encoded()), CALL_S)
+        return answer is not None and self._take(cbor.loads(answer))
 
     def _take(self, answer: bool | list[int]) -> bool:
         """What `_hear` answered. Returns whether the report was heard."""
@@ -571,19 +565,13 @@ class Overseer:
             return None
         if leader.id == group.member_id:
             return self._overview()
-        with trio.move_on_after(CALL_S):
-            try:
-                row = cbor.loads(await self._host.call(leader.address, OVERVIEW, b""), any_keys=True)
-            except HostClosed:
-                raise
-            except MultiraftError:
-                return None
-            if row is not None:
-                hosts, waits, cut_off, *later = row  # of another version, perhaps: see `Report.decoded`
-                found = {each[0]: HostOverview(*each) for each in hosts}
-                parted = tuple((one, other) for one, other in later[0]) if later else ()
-                return Overview(found, waits, cut_off, parted, later[1] if later[1:] else {})
-        return None
+        answer = await try_call(self._host, leader.address, OVERVIEW, b"", CALL_S)
+        if answer is None or (row := cbor.loads(answer, any_keys=True)) is None:
+            return None
+        hosts, waits, cut_off, *later = row  # of another version, perhaps: see `Report.decoded`
+        found = {each[0]: HostOverview(*each) for each in hosts}
+        parted = tuple((one, other) for one, other in later[0]) if later else ()
+        return Overview(found, waits, cut_off, parted, later[1] if later[1:] else {})
 
     def _overview(self) -> Overview | None:
         presence, table, now = self._presence, self._router.table, trio.current_time()

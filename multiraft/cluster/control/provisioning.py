@@ -48,6 +48,7 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
 from multiraft.protocols import PROVISIONING_PROTOCOL
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange, Role
 
 KEY_SHARE: Final = 4
@@ -178,9 +179,7 @@ class Provisioning:
     async def _await_deletion(self, which: GroupId | bytes, addresses: list[str]) -> None:
         """Raises: StorageFailed: A reachable host could not delete its replica within `leader_wait_s`."""
         failures: list[str] = []
-        async with trio.open_nursery() as nursery:
-            for address in addresses:
-                nursery.start_soon(self._ask_deleted, address, which, failures)
+        await run_each(lambda address: self._ask_deleted(address, which, failures), addresses)
         if failures:
             raise StorageFailed(
                 f"the range is dropped, but not all of its data is deleted yet: {min(failures)}"

@@ -63,6 +63,7 @@ from multiraft.groups.later import Later
 from multiraft.groups.logged import freezes_of, may_merge
 from multiraft.logs import get_logger
 from multiraft.protocols import PARENTS_PROTOCOL
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 CALL: Final = "cluster-member"
@@ -609,10 +610,7 @@ class Reconciler:
                 answers[member.id] = Stand(*row[1 : 1 + known])
 
         attempt = self._too_few_answers.get(group.id, 0) + 1
-        with trio.move_on_after(pause_after(attempt, ANSWER_S, ANSWER_S_MAX)):
-            async with trio.open_nursery() as nursery:
-                for member in members:
-                    nursery.start_soon(ask, member)
+        await run_each(ask, members, pause_after(attempt, ANSWER_S, ANSWER_S_MAX))
         return answers
 
     def _ask_longer(self, group: GroupId) -> None:

@@ -27,7 +27,9 @@ from multiraft.cluster.sizing.sizes import QUARTER
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.host.asking import try_call
 from multiraft.logs import get_logger
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, Role
 
 CALL: Final = "cluster-small"
@@ -92,9 +94,7 @@ class Uniter:
                 looked = trio.current_time()
                 self.small = self._look()
                 rows = await self._due() if self.small else []
-                async with trio.open_nursery() as nursery:
-                    for row in rows:
-                        nursery.start_soon(self._take_in, *row)
+                await run_each(lambda row: self._take_in(*row), rows)
         except* HostClosed:
             pass
 
@@ -183,21 +183,12 @@ class Uniter:
             if leader is not None and leader.address != self._host.address:
                 elsewhere[leader.address].add(group.id)
 
-        async def ask(address: str, ids: set[GroupId]) -> None:
-            with trio.move_on_after(ANSWER_S):
-                try:
-                    answer = cbor.loads(
-                        await self._host.call(address, CALL, cbor2.dumps([*ids])), any_keys=True
-                    )
-                except HostClosed:
-                    raise
-                except MultiraftError:
-                    return
-                found.update({id_: Small(*has[:2]) for id_, has in answer.items()})
+        async def ask(address: str) -> None:
+            answer = await try_call(self._host, address, CALL, cbor2.dumps([*elsewhere[address]]), ANSWER_S)
+            if answer is not None:
+                found.update({id_: Small(*has[:2]) for id_, has in cbor.loads(answer, any_keys=True).items()})
 
-        async with trio.open_nursery() as nursery:
-            for address, ids in elsewhere.items():
-                nursery.start_soon(ask, address, ids)
+        await run_each(ask, elsewhere)
         return found
 
     async def _asked(self, body: bytes) -> bytes:

@@ -22,6 +22,7 @@ from multiraft.host.check.replica import CALL, LEASE_S, NotChecked, ReplicaServi
 from multiraft.host.check.verdict import Answer, compare, sides, suspects, trusted
 from multiraft.logs import get_logger
 from multiraft.protocols import CHECK_PROTOCOL
+from multiraft.runtime.tasks import run_each
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.status import CheckResult, ReplicaCheck
 from multiraft.types import GroupId, Member, Role
@@ -242,9 +243,7 @@ async def _gather(
         except MultiraftError as error:
             errors[member] = str(error)
 
-    async with trio.open_nursery() as nursery:
-        for member in members:
-            nursery.start_soon(one, member)
+    await run_each(one, members)
     return answers, errors
 
 

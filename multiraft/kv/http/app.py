@@ -54,6 +54,7 @@ from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
 from multiraft.ranges import KEYS_MAX, Abort, Database, Function, Refused, TransactionTooLarge, serve_clients
 from multiraft.runtime.shares import slots
+from multiraft.runtime.tasks import run_each
 from multiraft.stamps import ATTEMPT_HEADER, stamp_in
 
 POST_BYTES_MAX: Final = 4 << 20
@@ -255,11 +256,8 @@ class _Store:
                 by_range.setdefault(self.db.range_of(writes[place][0]), []).append(place)
             limit = self.host.config.max_proposal_bytes
             limit = max(limit - ENTRY_OVERHEAD_BYTES, limit // 2)
-            async with trio.open_nursery() as nursery:
-                for some in by_range.values():
-                    nursery.start_soon(
-                        self._write_parts, _proposals(some, writes, limit), writes, outcomes, None
-                    )
+            proposals = (_proposals(some, writes, limit) for some in by_range.values())
+            await run_each(lambda each: self._write_parts(each, writes, outcomes, None), proposals)
         failed = sum(outcome is not None for outcome in outcomes)
         results = [{"ok": True} if each is None else {"ok": False, **each.body()} for each in outcomes]
         return Response(

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-import trio
-
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.kv.redis.commands.plan import Call
 from multiraft.kv.redis.commands.storing import chunks
@@ -14,6 +12,7 @@ from multiraft.kv.redis.failures import may_be_applied
 from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 from multiraft.kv.redis.wire import ReplyTooLarge, reply_bytes
 from multiraft.ranges import Database, UpgradeInProgress
+from multiraft.runtime.tasks import run_each
 
 ATOMIC_KEYS_MAX: Final = 10_000
 ATOMIC_BYTES_MAX: Final = 8 << 20
@@ -45,7 +44,7 @@ async def run_by_range(db: Database, calls: Sequence[Call], *, divisible: bool) 
         parts.setdefault(db.range_of(call[1]), []).append(at)
     results: dict[int, Any] = {}
     errors: list[MultiraftError] = []
-    size, remaining = 0, iter(parts.values())
+    size = 0
 
     async def run(piece: list[int]) -> None:
         nonlocal size
@@ -62,18 +61,15 @@ async def run_by_range(db: Database, calls: Sequence[Call], *, divisible: bool) 
                 zip(piece, found, strict=True) if size <= REPLY_BYTES_MAX else dict.fromkeys(piece)
             )
 
-    async def work() -> None:
-        for part in remaining:
-            try:
-                for piece in chunks(part, lambda at: _call_bytes(calls[at])) if divisible else [part]:
-                    await run(piece)
-            except MultiraftError as error:
-                errors.append(error)
+    async def run_part(part: list[int]) -> None:
+        try:
+            for piece in chunks(part, lambda at: _call_bytes(calls[at])) if divisible else [part]:
+                await run(piece)
+        except MultiraftError as error:
+            errors.append(error)
 
     is_large = sum(call[0].returns_value for call in calls) > FEW_VALUES
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(parts), PARALLEL_VALUE_RANGES if is_large else PARALLEL_RANGES)):
-            nursery.start_soon(work)
+    await run_each(run_part, parts.values(), at_once=PARALLEL_VALUE_RANGES if is_large else PARALLEL_RANGES)
     if errors:
         worst = max(errors, key=may_be_applied)  # after any other error the client would retry
         raise OutcomeUnknown(f"only some of the keys were reached ({worst})") if results else worst

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import cbor2
 
 from multiraft.cbor import loads
+from multiraft.host.asking import ask_each
 from multiraft.kv.redis.arity import wrong_arity
 from multiraft.kv.redis.commands.reply import Push, Reply
 from multiraft.kv.redis.glob import matcher
@@ -18,7 +19,6 @@ from multiraft.kv.redis.limits import MESSAGE_BYTES_MAX, SUBSCRIPTION_BYTES, WOR
 from multiraft.kv.redis.wire import encode
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.redis.workspace import Workspace
-from multiraft.kv.siblings import ask_each
 from multiraft.ranges import Database
 
 if TYPE_CHECKING:
