@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 
 PATH: Final = "/admin/cluster"
 TIMEOUT_S: Final = 30.0
+UNTIMED: Final = ("health", "backup", "export")
+"""Routes whose steps have their own time limits."""
 FOUND_S: Final = 25.0
 FILLED_S: Final = 5.0
 """How long a change waits for a new directory group to list the hosts and ranges. Some may be down."""
@@ -62,33 +64,36 @@ NO_DIRECTORY: Final = Failure(
 Body = dict[str, Any]
 
 
+Run = Callable[[], Awaitable[object]]
 Change = Callable[[Body], Awaitable[object]]
 
 
 def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     """Add the routes, for whoever may use the admin API."""
     routes = _Routes(cluster, guard)
-    app.add_url_rule(PATH, "cluster", routes.look, methods=["GET"])
-    app.add_url_rule(f"{PATH}/health", "cluster health", routes.health, methods=["GET"])
-    app.add_url_rule(f"{PATH}/ranges", "cluster ranges", routes.ranges, methods=["GET"])
-    app.add_url_rule(f"{PATH}/hot", "cluster hot", partial(routes.hot, app.guards), methods=["GET"])
-    app.add_url_rule(f"{PATH}/init", "cluster init", routes.init, methods=["POST"])
-    app.add_url_rule(f"{PATH}/split", "cluster split", routes.split, methods=["POST"])
-    app.add_url_rule(f"{PATH}/merge", "cluster merge", routes.merge, methods=["POST"])
-    app.add_url_rule(f"{PATH}/backup", "cluster backup", routes.backup, methods=["POST"])
-    app.add_url_rule(f"{PATH}/export", "cluster export", routes.export, methods=["POST"])
-    changes: Mapping[str, Change] = {
-        "move": routes.move,
-        "settings": routes.configure,
-        "drain": routes.drain,
-        "resume": routes.resume,
-        "remove": routes.remove,
-        "step-down": routes.step_down,
+    gets: Mapping[str, Run] = {
+        "": routes.look,
+        "health": routes.health,
+        "ranges": routes.ranges,
+        "hot": partial(routes.hot, app.guards),
     }
-    for name, change in changes.items():
-        app.add_url_rule(
-            f"{PATH}/{name}", f"cluster {name}", partial(routes.change, change), methods=["POST"]
-        )
+    posts: Mapping[str, Run] = {
+        "init": routes.init,
+        "split": routes.split,
+        "merge": routes.merge,
+        "backup": routes.backup,
+        "export": routes.export,
+        "move": partial(routes.change, routes.move),
+        "settings": partial(routes.change, routes.configure),
+        "drain": partial(routes.change, routes.drain),
+        "resume": partial(routes.change, routes.resume),
+        "remove": partial(routes.change, routes.remove),
+        "step-down": partial(routes.change, routes.step_down),
+    }
+    for name, run in {**gets, **posts}.items():
+        view = partial(routes.answer, run, changes=name in posts, is_timed=name not in UNTIMED)
+        method = "POST" if name in posts else "GET"
+        app.add_url_rule(f"{PATH}/{name}".rstrip("/"), f"cluster {name}".rstrip(), view, methods=[method])
 
 
 class _Routes:
@@ -100,14 +105,12 @@ class _Routes:
         self._looking = trio.Lock()
         """One at a time looks at all groups."""
 
-    async def look(self) -> Response:
-        return await self._answer(self._look, changes=False)
+    async def look(self) -> object:
+        if not self._cluster.router.has_table:
+            raise Refused(NO_DIRECTORY)
+        return await described(self._cluster, self._looking, *_listing())
 
-    async def health(self) -> Response:
-        """The survey has its own time limits."""
-        return await self._answer(self._health, changes=False, outside=True, timeout_s=inf)
-
-    async def _health(self) -> object:
+    async def health(self) -> object:
         seconds = INTERVAL_MS.read_text(request.args.get("interval_ms", "0"), "interval_ms") / 1000
         found = await described_whole(self._cluster.host, self._cluster.survey, seconds)
         if self._cluster.router.has_table:
@@ -115,13 +118,7 @@ class _Routes:
         numbers = {address: place for place, address in enumerate(initial_hosts(self._cluster.host), 1)}
         return found | {"hosts": [each | {"number": numbers.get(each["address"])} for each in found["hosts"]]}
 
-    async def ranges(self) -> Response:
-        return await self._answer(self._ranges, changes=False, outside=True)
-
-    async def hot(self, guards: Mapping[str, Callable[[Header], bool]]) -> Response:
-        return await self._answer(partial(self._hot, guards[""]), changes=False, outside=True)
-
-    async def _hot(self, may_read_keys: Callable[[Header], bool]) -> object:
+    async def hot(self, guards: Mapping[str, Callable[[Header], bool]]) -> object:
         host, token = self._cluster.host, request.headers.get("X-Data-Token")
         try:
             found = cbor2.loads(await host.call(host.address, HOT, b""))
@@ -131,24 +128,13 @@ class _Routes:
         def with_token(name: str) -> str | None:
             return f"Bearer {token}" if name == "authorization" else request.headers.get(name)
 
+        may_read_keys = guards[""]
         if may_read_keys(request.headers.get) or (token and may_read_keys(with_token)):
             return found
         return found | {"used": None, "contended": None}
 
-    async def init(self) -> Response:
-        return await self._answer(self._init, changes=True, outside=True)
-
-    async def split(self) -> Response:
-        return await self._answer(self._split, changes=True, outside=True)
-
-    async def merge(self) -> Response:
-        return await self._answer(self._merge, changes=True, outside=True)
-
-    async def backup(self) -> Response:
-        """Relay one request of `multiraft backup`. Each has its own time limit."""
-        return await self._answer(self._backup, changes=True, outside=True, timeout_s=inf)
-
-    async def _backup(self) -> bytes:
+    async def backup(self) -> bytes:
+        """Relay one request of `multiraft backup`."""
         try:
             body = bytes.fromhex(cast("str", (await _body()).get("request")))
         except (TypeError, ValueError):
@@ -162,11 +148,8 @@ class _Routes:
                 raise
         raise Refused(Failure(409, "NoDatabase", "this host has no database to take a consistent backup of"))
 
-    async def export(self) -> Response:
+    async def export(self) -> bytes:
         """The same for plain state machines."""
-        return await self._answer(self._export, changes=True, outside=True, timeout_s=inf)
-
-    async def _export(self) -> bytes:
         exports, body = self._cluster.exports, await _body()
         if body == {"label": True}:
             return cbor2.dumps(await label_for_groups(self._cluster.router))
@@ -181,9 +164,12 @@ class _Routes:
             raise _bad("give nothing, a key in hexadecimal digits, or an export's address, name and offset")
         return cbor2.dumps(await exports.layout())
 
-    async def change(self, change: Change) -> Response:
+    async def change(self, change: Change) -> object:
         """Carry out one of the changes below; the answer is the cluster as it is then."""
-        return await self._answer(partial(self._change, change), changes=True, outside=True)
+        body = await _body()
+        listing = _listing()  # a request that is refused changes nothing
+        await change(body)
+        return await described(self._cluster, self._looking, *listing)
 
     async def move(self, body: Body) -> None:
         group, to = body.get("group"), body.get("to")
@@ -221,10 +207,7 @@ class _Routes:
                 return
         raise _unknown(_host(body))
 
-    async def _look(self) -> object:
-        return await described(self._cluster, self._looking, *_listing())
-
-    async def _ranges(self) -> object:
+    async def ranges(self) -> object:
         _, limit = _listing()
         limit = PAGE_MAX if limit is None else min(limit, PAGE_MAX)
         start = key_of(request.args.get("start", ""), "start")
@@ -252,7 +235,7 @@ class _Routes:
             "next": _quoted(rest[limit].keys.start) if len(rest) > limit else None,
         }
 
-    async def _init(self) -> object:
+    async def init(self) -> object:
         await trio.lowlevel.checkpoint()
         if self._cluster.router.has_table:
             reason = "this host is in a cluster already"
@@ -337,7 +320,7 @@ class _Routes:
                 while not all(map(is_listed, initial_hosts(host))):  # noqa: ASYNC110 - likewise
                     await trio.sleep(LOOK_S)
 
-    async def _split(self) -> object:
+    async def split(self) -> object:
         body = await _body()
         group, at = body.get("group"), body.get("at")
         if type(group) is not int or type(at) is not str:
@@ -349,7 +332,7 @@ class _Routes:
         await self._need_directory([group])
         return {"id": await by_hand.split(self._cluster.router, group, key)}
 
-    async def _merge(self) -> object:
+    async def merge(self) -> object:
         body = await _body()
         left, right = body.get("left"), body.get("right")
         if type(left) is not int or type(right) is not int:
@@ -365,26 +348,11 @@ class _Routes:
         ranges = () if self._cluster.router.has_table else self._cluster.range_list.all()
         return {each.id: each.keys for each in ranges}
 
-    async def _change(self, change: Change) -> object:
-        body = await _body()
-        listing = _listing()  # a request that is refused changes nothing
-        await change(body)
-        return await described(self._cluster, self._looking, *listing)
-
-    async def _answer(
-        self,
-        run: Callable[[], Awaitable[object]],
-        *,
-        changes: bool,
-        outside: bool = False,
-        timeout_s: float | None = None,
-    ) -> Response:
-        """What `run` returns, or why it failed. `outside`: a host that is in no cluster yet may do it."""
+    async def answer(self, run: Run, *, changes: bool, is_timed: bool) -> Response:
+        """What `run` returns, or why it failed."""
         try:
             self._guard.check(request.headers.get, changes=changes)
-            if not self._cluster.router.has_table and not outside:
-                raise Refused(NO_DIRECTORY)  # noqa: TRY301 - as all others
-            with trio.move_on_after(timeout_s or TIMEOUT_S):
+            with trio.move_on_after(TIMEOUT_S if is_timed else inf):
                 return _answer(await run(), 200)
             failure = timed_out(TIMEOUT_S, changes=changes)
         except Refused as refused:

@@ -86,10 +86,8 @@ async def open_node(
         return Node(host, config, kind, report)
 
     def serve(app: HttpApp, host: Host, guard: Guard) -> None:
-        from multiraft.cluster.admin import install  # only where an admin API is served (admin/open.py)
-
         nodes.append(node_of(host))
-        install(app, nodes[0].cluster, guard)
+        nodes[0].install_admin(app, guard)
 
     if not isinstance(config, (ClusterConfig, PeersConfig)):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import cbor2
@@ -11,11 +11,10 @@ import trio
 from multiraft.backoff import Backoff
 from multiraft.environment import Departed
 from multiraft.errors import ConfigError, MultiraftError
-from multiraft.groups.group import Group
 from multiraft.host.asking import ask_once
 from multiraft.host.founding import TOPIC, Founding, Plan, Told, Verdict, judge
-from multiraft.peers.questions import Questions
 from multiraft.runtime.tasks import run_each
+from multiraft.scheduler.scheduler import Scheduler
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, MemberId
 
@@ -30,18 +29,11 @@ ROUND_S: Final = 3.0
 class Founder:
     """The asking side."""
 
-    def __init__(
-        self,
-        groups: Mapping[GroupId, Group],
-        merged: Container[GroupId],
-        departed: Departed,
-        questions: Questions,
-        transport: HttpTransport,
-    ) -> None:
-        self._questions = questions
+    def __init__(self, scheduler: Scheduler, departed: Departed, transport: HttpTransport) -> None:
+        self._questions = scheduler.questions
         self._transport = transport
-        self._founding = Founding(groups, merged, departed)
-        questions.responds[TOPIC] = self._founding.respond
+        self._founding = Founding(scheduler.groups, scheduler.merged, departed)
+        self._questions.responds[TOPIC] = self._founding.respond
 
     async def ask(self, plan: Plan, own: MemberId, host_id: int, groups: Sequence[GroupId]) -> Verdict:
         """Ask all other hosts of `plan` once about `groups`, and judge what they say. Takes up to `ROUND_S`.

@@ -175,9 +175,7 @@ class Host(RecoveryCalls):
         """Where the HTTP server, the cluster and the database attach themselves. Not for programs."""
         self._recovery = recovery
         self._importer = importer
-        self._founder = Founder(
-            scheduler.groups, scheduler.merged, tombstones, scheduler.questions, transport
-        )
+        self._founder = Founder(scheduler, tombstones, transport)
         self._store = store
         self._young = young
         self._transactions: Callable[[], Mapping[str, float]] = dict

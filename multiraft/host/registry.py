@@ -73,7 +73,7 @@ class Registry:
         self._halves = scheduler.splits.births = Halves(scheduler, environment, self)
         self._unions = scheduler.splits.merges.endings = Unions(scheduler, environment, self)
 
-    def load_groups(self, progress: Callable[[int, int], None] | None = None) -> None:
+    def load_groups(self) -> None:
         """Bring back every group found in the log. May block: call it before anything runs.
 
         A group whose state cannot be brought back (a snapshot that is missing or damaged, a
@@ -93,12 +93,10 @@ class Registry:
                 where = self._scheduler.config.data_dir
                 raise ConfigError("data_dir", f"{where} belongs to a cluster: use open_cluster")
         unmade: Exception | None = None
-        for count, log in enumerate(logs.values(), 1):
+        for log in logs.values():
             if log.group != UNKNOWN_GROUPS:
                 error = self._load(log)
                 unmade = unmade or error
-            if progress is not None:
-                progress(count, len(logs))
         for group in [each for each in self._groups.values() if each.meta.forgotten == PARTLY_DELETED]:
             self._scheduler.drop_group(group, GroupNotFound(group.id))
             self.keep(group)

@@ -222,15 +222,7 @@ async def _serving(
     machine = prepare_door(host, door, siblings)
     async with (
         serving(host, app, door, not_ready=db.node.unhealthy, warnings=warnings),
-        open_singles(
-            db,
-            door.server,
-            not_ready=not_ready,
-            timeout_s=REQUEST_TIMEOUT_S,
-            follow_trace=host.follow_trace,
-            guard=guard,
-            replies=app.replies,
-        ),
+        open_singles(db, door.server, timeout_s=REQUEST_TIMEOUT_S, guard=guard, replies=app.replies),
     ):
         if redis is None:
             yield Served(host, door.address, db=db)

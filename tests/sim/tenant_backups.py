@@ -276,7 +276,7 @@ class TenantBackups:
         match path.split("/"):
             case ["cluster", "export"]:
                 self._body = body
-                return await admin._Routes(node, None)._export()
+                return await admin._Routes(node, None).export()
             case ["cluster"]:
                 return await admin.described(node, trio.Lock())
             case ["groups"]:

@@ -516,19 +516,16 @@ class Overseer:
     async def _hand_over(self, group: GroupId, member: MemberId, begins_at: float, verb: str) -> None:
         await trio.sleep_until(begins_at)
         async with self._places:
-            await self._hand(group, member, verb)
-
-    async def _hand(self, group: GroupId, member: MemberId, verb: str) -> None:
-        with trio.move_on_after(CALL_S):
-            try:
-                await self._router.at_group(group, verb, member, again=True)
-            except HostClosed:
-                return
-            except MultiraftError as error:
-                log.info("leadership transfer failed", group=group, reason=str(error))
-            else:
-                return
-        self._handed.pop(group, None)
+            with trio.move_on_after(CALL_S):
+                try:
+                    await self._router.at_group(group, verb, member, again=True)
+                except HostClosed:
+                    return
+                except MultiraftError as error:
+                    log.info("leadership transfer failed", group=group, reason=str(error))
+                else:
+                    return
+            self._handed.pop(group, None)
 
     # --- what it knows --------------------------------------------------------------------------------
 

@@ -83,8 +83,6 @@ class SizeQuery:
 class NotMine:
     """The result of a proposal or a query whose key is another group's. Nothing was done."""
 
-    _only: NotMine | None = None
-
     def __repr__(self) -> str:
         return "NOT_MINE"
 
@@ -174,7 +172,7 @@ class Directory(StateMachine):
             table.expect(arguments[0])
             self.changed.update(table.groups)
         elif name == "explicit":
-            table.begin_explicit(KeyRange(*each) for each in arguments[0])
+            table.allocate((KeyRange(*each) for each in arguments[0]), (), explicit=True)
         elif name == "restored":
             table.allocate((KeyRange(*each) for each in arguments[0]), arguments[1], explicit=False)
         elif name == "create":

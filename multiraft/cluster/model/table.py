@@ -463,9 +463,6 @@ class Table:
                 self._order = None
                 self.divisions += 1
 
-    def begin_explicit(self, taken: Iterable[KeyRange]) -> None:
-        self.allocate(taken, (), explicit=True)
-
     def allocate(self, taken: Iterable[KeyRange], created: Iterable[GroupId], *, explicit: bool) -> None:
         """In a new table, make all keys vacant but these."""
         if self.is_new:

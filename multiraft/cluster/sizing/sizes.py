@@ -23,7 +23,6 @@ from multiraft.cluster.machine.standing import key_range, written
 from multiraft.cluster.model.settings import Settings
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 
@@ -49,8 +48,6 @@ PAUSE_TIMES: Final = 4
 """A pause between two pieces takes so many times as long as a piece: one thread runs Python at a time."""
 HOOKS_TIMEOUT_S: Final = 30.0
 """How long a group that answers no queries may delay the measuring of the others."""
-
-log = get_logger("multiraft.cluster")
 
 
 def share_limit(settings: Settings, host_bytes: int, before: int) -> int:

@@ -489,31 +489,22 @@ class _Kind:
 
 @asynccontextmanager
 async def open_singles(
-    db: Database,
-    server: HttpServer,
-    *,
-    not_ready: Callable[[], str | None],
-    timeout_s: float,
-    follow_trace: FollowTrace,
-    guard: KeyGuard,
-    replies: Pool,
+    db: Database, server: HttpServer, *, timeout_s: float, guard: KeyGuard, replies: Pool
 ) -> AsyncIterator[None]:
     """Read the connections of `server` first, as long as the block runs.
 
     Args:
-        not_ready: Says why keys cannot be served; None: they can.
         timeout_s: A request without an outcome by then is answered 503, `timeout`.
-        follow_trace: As `Host.follow_trace`.
         guard: Requests that it refuses go to the HTTP server, which sends the refusal.
         replies: The budget that is shared with the HTTP server.
     """
     async with trio.open_nursery() as nursery:
         singles = Singles(
             db,
-            not_ready,
+            db.node.not_ready,
             timeout_s,
             nursery,
-            follow_trace,
+            db.cluster.host.follow_trace,
             guard=guard,
             replies=replies,
             idle_s=server.idle_timeout_s,

@@ -34,9 +34,9 @@ SETTINGS: Final = {
 class About:
     """Answers for a whole port."""
 
-    def __init__(self, server: Server, port: int) -> None:
+    def __init__(self, server: Server) -> None:
         self._server = server
-        self._port = port
+        self.port = 0
         self._began = monotonic()
         self.connections = 0
         """How many there have been."""
@@ -82,7 +82,7 @@ class About:
                 "redis_mode": "standalone",
                 "server_name": "multiraft",
                 "process_id": os.getpid(),
-                "tcp_port": self._port,
+                "tcp_port": self.port,
                 "uptime_in_seconds": int(monotonic() - self._began),
             },
             "Clients": {

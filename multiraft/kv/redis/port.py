@@ -68,23 +68,13 @@ log = get_logger("multiraft.redis")
 class Port:
     """Serves clients until it is closed. Made by `open_port`."""
 
-    def __init__(
-        self,
-        db: Database,
-        listeners: Sequence[int],
-        *,
-        password: str | None,
-        tls: ssl.SSLContext | None,
-        split_transactions: bool,
-        not_ready: Callable[[], str | None],
-        nursery: trio.Nursery,
-        memory: MemoryBudget | None = None,
-    ) -> None:
+    def __init__(self, server: Server, listeners: Sequence[int], tls: ssl.SSLContext | None) -> None:
+        self.server = server
         self._starved: dict[Connection, None] = {}
         """Clients whose deferred reads wait for reply memory, oldest first."""
         self._tls = tls
-        self._nursery = nursery
-        self._open_to_all = password is not None or tls is not None
+        self._nursery = server.nursery
+        self._open_to_all = server.password is not None or tls is not None
         self._epoll = system.open_poll()
         self._listeners: dict[int, socket.socket] = {}
         for number in listeners:
@@ -92,16 +82,7 @@ class Port:
             listener.setblocking(False)
             self._listeners[listener.fileno()] = listener
             self._epoll.register(listener, system.READABLE)
-        port = next(iter(self._listeners.values())).getsockname()[1]
-        self.server = Server(
-            db,
-            nursery,
-            port=port,
-            password=password,
-            split_transactions=split_transactions,
-            not_ready=not_ready,
-            memory=memory,
-        )
+        server.about.port = next(iter(self._listeners.values())).getsockname()[1]
         self._shares = Shares(self.server.memory, self.server.buffered)
         self._intake = Intake(self.server.buffered, self._resume)
         self._reserving: set[Connection] = set()
@@ -470,16 +451,15 @@ async def open_port(
         memory: The budget that is shared with other front ends. Default: its own.
     """
     async with trio.open_nursery() as nursery:
-        port = Port(
+        server = Server(
             db,
-            listeners,
+            nursery,
             password=password,
-            tls=tls,
             split_transactions=split_transactions,
             not_ready=not_ready,
-            nursery=nursery,
             memory=memory,
         )
+        port = Port(server, listeners, tls)
         for task in (port.read, port.write, port.watch):
             nursery.start_soon(task_entry, task)
         try:

@@ -38,7 +38,6 @@ class Server:
         db: Database,
         nursery: trio.Nursery,
         *,
-        port: int = 0,
         password: str | None = None,
         split_transactions: bool = False,
         not_ready: Callable[[], str | None] = lambda: None,
@@ -55,7 +54,7 @@ class Server:
         self.buffered = Buffered()
         self.sessions: dict[int, Session] = {}
         self.key_locks = WeakValueDictionary[bytes, trio.Lock]()
-        self.about = About(self, port)
+        self.about = About(self)
         self.blocked = BlockedClients(db, nursery)
         self.broker = Broker(db)
         self.sentinel = Sentinel(self)

@@ -108,7 +108,7 @@ def test_vacant_keys_agree_with_a_set():
 
 def tenants():
     table = Table()
-    table.begin_explicit([])
+    table.allocate([], (), explicit=True)
     table.register(9, "h:1", "")
     table.create(7, KeyRange(b"a", b"m"), [1])
     table.create(8, KeyRange(b"m"), [1])

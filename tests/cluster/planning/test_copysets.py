@@ -235,7 +235,7 @@ def table_of(hosts):
     table = Table()
     for number, host in hosts.items():
         table.register(number, f"h{number}:1", host.zone, host.machine, host.capacity)
-    table.begin_explicit([])
+    table.allocate([], (), explicit=True)
     return table
 
 
