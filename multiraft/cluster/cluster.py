@@ -53,6 +53,7 @@ from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.asking import try_call
 from multiraft.host.host import Host
+from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange, Role
 from multiraft.units import with_sizes
 
@@ -125,15 +126,14 @@ class Cluster(Joining):
             places.setdefault(pair[0], []).append(place)
         results: list[Any] = [None] * len(pairs)
 
-        async def of_key(key: bytes, places: list[int]) -> None:
-            data = [pairs[place][1] for place in places]
-            for place, result in zip(places, await propose_in_order(self.router, key, data), strict=True):
+        async def of_key(key: bytes) -> None:
+            data = [pairs[place][1] for place in places[key]]
+            applied = await propose_in_order(self.router, key, data)
+            for place, result in zip(places[key], applied, strict=True):
                 results[place] = result
 
         try:
-            async with trio.open_nursery() as nursery:
-                for each in places.items():
-                    nursery.start_soon(of_key, *each)
+            await run_each(of_key, places)
         except BaseExceptionGroup as errors:
             raise _first(errors) from None
         return results

@@ -24,6 +24,14 @@ class TaskWaiter(ParkedTask):
         return await trio.lowlevel.wait_task_rescheduled(self.abort)
 
 
+class Nobody:
+    """The waiter of a step that is repeated if it fails. While it is pending, closing the host waits."""
+
+    def resolve(self, value: object) -> None: ...
+
+    def fail(self, error: Exception) -> None: ...
+
+
 class LastWords(TaskWaiter):
     """Waits for the change that removes this host's member.
 

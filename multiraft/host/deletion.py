@@ -36,16 +36,6 @@ PARTLY_DELETED: Final = "its removal began, and failed"
 """As `GroupMeta.forgotten`: the next start goes on deleting the group. This exact text is in logs."""
 
 
-class Nobody:
-    """Stands for a step that no caller waits for, so that closing the host does."""
-
-    def resolve(self, value: object) -> None:
-        """It is done."""
-
-    def fail(self, error: Exception) -> None:
-        """A retry or the next start goes on."""
-
-
 class Deletion:
     """One group's: a method for each step, in order. Its id stays reserved until the last.
 

@@ -32,6 +32,7 @@ from multiraft.groups.halves import HALF_INDEX, Half, Split
 from multiraft.groups.logged import changes_above
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
+from multiraft.groups.waiters import Nobody
 from multiraft.host.deletion import AGAIN_S, AGAIN_S_MAX
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.logs import get_logger
@@ -242,8 +243,8 @@ class _Blank:
             self._halves.missing(self.parent, self._half, error, self._attempt)
 
 
-class _Birth:
-    """A new group on its way into the log."""
+class _Birth(Nobody):
+    """A new group on its way into the log. It counts as a waiter, so that closing the host waits for it."""
 
     def __init__(
         self,
@@ -330,11 +331,3 @@ class _Birth:
         """Give the new group up until the host is started again."""
         self._halves.registry.give_up([self._id], self, error)
         self._halves.over(self._id)
-
-    # This counts as a waiter, so that closing the host waits for new groups that are being made.
-
-    def resolve(self, value: object) -> None:
-        """The group is there."""
-
-    def fail(self, error: Exception) -> None:
-        """The next start does it."""

@@ -14,8 +14,7 @@ was copied, or a part came back from a backup.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
 import attrs
 
@@ -72,10 +71,7 @@ def start_identity(
         ClusterMismatch: The folder belongs to a host of another cluster.
         StorageFailed: The file is damaged, of a later version, or missing where others know this host.
     """
-    path = f"{data_dir}/{NAME}"
-    values = read_values(files, path)
-    if values is not None:
-        found = _read(path, values)
+    if (found := _read(files, data_dir)) is not None:
         if found.cluster_id != cluster_id:
             raise ClusterMismatch(
                 f"{data_dir} belongs to a host of cluster {found.cluster_id!r}, not {cluster_id!r}"
@@ -86,9 +82,9 @@ def start_identity(
         identity = attrs.evolve(found, epoch=found.epoch + 1, promise_us=promise_us, log_end=log_end)
     elif is_known():
         raise StorageFailed(
-            f"{path} is missing, and other hosts would refuse this one without it. Was the data directory "
-            "copied in part? Restore the file, or remove this host from its groups and start with an empty "
-            "directory"
+            f"{data_dir}/{NAME} is missing, and other hosts would refuse this one without it. Was the data "
+            "directory copied in part? Restore the file, or remove this host from its groups and start with "
+            "an empty directory"
         )
     else:
         identity = Identity(cluster_id, random((1 << 63) - 1) + 1, 1, promise_us, log_end)
@@ -104,11 +100,8 @@ def begin_anew(files: Files, data_dir: str, random: Random) -> None:
 
     To be called before a log is made: a host that is killed in between would find one, and keep its name.
     """
-    path = f"{data_dir}/{NAME}"
-    values = read_values(files, path)
-    if values is not None:
-        host_id = random((1 << 63) - 1) + 1
-        _write(files, data_dir, attrs.evolve(_read(path, values), host_id=host_id, log_end=(0, 0)))
+    if (found := _read(files, data_dir)) is not None:
+        _write(files, data_dir, attrs.evolve(found, host_id=random((1 << 63) - 1) + 1, log_end=(0, 0)))
 
 
 def forget_promise(files: Files, data_dir: str, identity: Identity, promise_us: int) -> None:
@@ -122,11 +115,9 @@ def give_up(files: Files, data_dir: str, reason: str) -> StorageFailed:
     Without the note the next start might be heard, by hosts that have not met the newest start of the right
     folder.
     """
-    path = f"{data_dir}/{NAME}"
     with contextlib.suppress(StorageFailed):
-        values = read_values(files, path)
-        if values is not None:
-            _write(files, data_dir, attrs.evolve(_read(path, values), stale=reason))
+        if (found := _read(files, data_dir)) is not None:
+            _write(files, data_dir, attrs.evolve(found, stale=reason))
     return stale_folder(data_dir, reason)
 
 
@@ -139,26 +130,26 @@ def stale_folder(data_dir: str, reason: str) -> StorageFailed:
 
 def known_log_end(files: Files, data_dir: str) -> LogEnd:
     """How far the log of the folder had come when that was last noted; (0, 0): nobody noted it."""
-    path = f"{data_dir}/{NAME}"
-    values = read_values(files, path)
-    return (0, 0) if values is None else _read(path, values).log_end
+    found = _read(files, data_dir)
+    return (0, 0) if found is None else found.log_end
 
 
 def note_log_end(files: Files, data_dir: str, end: LogEnd) -> None:
     """The host is closed, and its log ends there. If this cannot be written, the earlier end in the file is
     still true."""
-    path = f"{data_dir}/{NAME}"
     with contextlib.suppress(StorageFailed):
-        values = read_values(files, path)
-        if values is not None:
-            _write(files, data_dir, attrs.evolve(_read(path, values), log_end=end))
+        if (found := _read(files, data_dir)) is not None:
+            _write(files, data_dir, attrs.evolve(found, log_end=end))
 
 
 def _write(files: Files, data_dir: str, identity: Identity) -> None:
     replace_values(files, data_dir, NAME, attrs.asdict(identity))
 
 
-def _read(path: str, values: Mapping[str, Any]) -> Identity:
+def _read(files: Files, data_dir: str) -> Identity | None:
+    path = f"{data_dir}/{NAME}"
+    if (values := read_values(files, path)) is None:
+        return None
     try:
         segment, byte = values.get("log_end", (0, 0))
         return Identity(

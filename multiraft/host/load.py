@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from heapq import nlargest
+from operator import attrgetter
 from typing import Final
 
 import trio
@@ -34,9 +35,9 @@ async def busiest(host: HostState, seconds: float, limit: int) -> tuple[GroupLoa
         if place % PIECE_GROUPS == 0:
             await trio.lowlevel.checkpoint()
     chosen: dict[int, GroupLoad] = {}
-    for key in (_writes, _bytes, _lag):
-        chosen.update({load.group: load for load in nlargest(limit, loads, key=key)})
-    return tuple(sorted(chosen.values(), key=_writes, reverse=True))
+    for name in ("writes_per_s", "bytes_per_s", "lag"):
+        chosen.update({load.group: load for load in nlargest(limit, loads, key=attrgetter(name))})
+    return tuple(sorted(chosen.values(), key=attrgetter("writes_per_s"), reverse=True))
 
 
 def _load(group: Group, before: Index, took_s: float) -> GroupLoad:
@@ -52,15 +53,3 @@ def _load(group: Group, before: Index, took_s: float) -> GroupLoad:
         bytes_per_s=group.log.bytes_after(before) / took_s,
         lag=lag,
     )
-
-
-def _writes(load: GroupLoad) -> float:
-    return load.writes_per_s
-
-
-def _bytes(load: GroupLoad) -> float:
-    return load.bytes_per_s
-
-
-def _lag(load: GroupLoad) -> float:
-    return load.lag

@@ -24,7 +24,8 @@ from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import MEMBER_ID_MAX, Membership
 from multiraft.groups.meta import GroupMeta, forgotten
 from multiraft.groups.proposals import Waiter
-from multiraft.host.deletion import PARTLY_DELETED, Deletion, Nobody
+from multiraft.groups.waiters import Nobody
+from multiraft.host.deletion import PARTLY_DELETED, Deletion
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions
 from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, StateMachine

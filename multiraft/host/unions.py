@@ -14,11 +14,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import attrs
+
 from multiraft.environment import Environment, Merged
 from multiraft.errors import GroupMerged, StorageFailed, StorageFull
 from multiraft.groups.group import Group
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.unions import Union
+from multiraft.groups.waiters import Nobody
 from multiraft.membership.merges import Endings
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.types import GroupId, Index
@@ -61,7 +64,7 @@ class Unions(Endings):
 
     def _end(self, ending: _Ending) -> None:
         right = ending.right
-        self.scheduler.drop_group(right, GroupMerged(right.id, ending.into))
+        self.scheduler.drop_group(right, GroupMerged(right.id, ending.merged.into))
         self.registry.keep(right)
         self._ending[right.id] = ending
         ending.look()
@@ -75,7 +78,7 @@ class Unions(Endings):
 
     def taken_in(self, group_id: GroupId) -> list[GroupId]:
         """The groups that ended in this one, and are not deleted yet."""
-        return [id_ for id_, each in self._ending.items() if each.into == group_id]
+        return [id_ for id_, each in self._ending.items() if each.merged.into == group_id]
 
     def tick(self) -> None:
         for each in [*self._ending.values()]:
@@ -86,7 +89,7 @@ class Unions(Endings):
 
         The group is to be deleted itself. What it took in would come back without it, and never end.
         """
-        ending = [each for each in self._ending.values() if each.into == group_id]
+        ending = [each for each in self._ending.values() if each.merged.into == group_id]
         if ending:
             self._later.setdefault(group_id, []).append(call)
         for each in ending:
@@ -96,27 +99,24 @@ class Unions(Endings):
     def over(self, ending: _Ending) -> None:
         """Nothing of it is here any more."""
         del self._ending[ending.right.id]
-        if all(each.into != ending.into for each in self._ending.values()):
-            for call in self._later.pop(ending.into, ()):
+        if all(each.merged.into != ending.merged.into for each in self._ending.values()):
+            for call in self._later.pop(ending.merged.into, ()):
                 call()
         if ending.left is not None:
             self.scheduler.splits.merges.settle(ending.left)
 
 
-class _Ending:
+@attrs.define(eq=False)
+class _Ending(Nobody):
     """One group that has ended here. It counts as a waiter for its own deletion."""
 
-    def __init__(
-        self, unions: Unions, left: Group | None, right: Group, index: Index, merged: Merged
-    ) -> None:
-        """`left`: None, if its state is known to be durable."""
-        self.left = left
-        self.into = merged.into
-        self.right = right
-        self._unions = unions
-        self._index = index
-        self._merged = merged
-        self._deleting = False
+    _unions: Unions
+    left: Group | None
+    """None, if its state is known to be durable."""
+    right: Group
+    _index: Index
+    merged: Merged
+    _deleting: bool = False
 
     def look(self) -> None:
         """Delete it if the left group's state is durable; have that made so if it is not."""
@@ -137,7 +137,7 @@ class _Ending:
         self._deleting = True
         env = self._unions.env
         self._unions.scheduler.file_executor.submit(
-            lambda: env.departed.merge(self.right.id, self._merged), self._noted
+            lambda: env.departed.merge(self.right.id, self.merged), self._noted
         )
 
     def _noted(self, _: None, error: BaseException | None) -> None:
@@ -148,9 +148,3 @@ class _Ending:
             self._unions.scheduler.fail(StorageFailed(failure))
         else:
             self._unions.registry.delete(self.right, self, lambda: self._unions.over(self))
-
-    def resolve(self, value: object) -> None:
-        """It is deleted."""
-
-    def fail(self, error: Exception) -> None:
-        """A retry or the next start goes on."""

@@ -30,6 +30,7 @@ from multiraft.groups.host_state import HostState
 from multiraft.groups.members import Change, Membership, Verb
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import TAKES_IN, Freeze, Gone, Unite
+from multiraft.groups.waiters import Nobody
 from multiraft.interfaces import StateMachine
 from multiraft.membership.founders import Founders
 from multiraft.membership.merges import Merges, lagging
@@ -293,7 +294,7 @@ class Splits:
         settled = tuple(half.group for half in group.membership.halves if self._is_everywhere(group, half))
         if settled and not group.proposals.changes and group.raft.leader and group.removed is None:
             change = Change(settled=settled)
-            group.proposals.changes.append(QueuedChange(change.conf_change().encode(), _Nobody()))
+            group.proposals.changes.append(QueuedChange(change.conf_change().encode(), Nobody()))
             self._host.mark_dirty(group)
 
     def _is_everywhere(self, group: Group, half: Half) -> bool:
@@ -322,13 +323,3 @@ def _refusal(group: Group, split: Split) -> str | None:
     except Exception as error:
         return shown(error, str)
     return None
-
-
-class _Nobody:
-    """Waits for a change that is asked for again if nothing came of it."""
-
-    def resolve(self, value: object) -> None:
-        """The group has forgotten them."""
-
-    def fail(self, error: Exception) -> None:
-        """Another change was under way, or there is no leader."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping
 from hashlib import file_digest
+from io import BytesIO
 from pathlib import Path
 from typing import Final
 
@@ -29,11 +30,7 @@ def begin_restore(data_dir: str, files: Mapping[GroupId, Path], here: Collection
         before = json.loads(record.read_bytes()) if record.exists() else digests
         if any(before.get(group) != digests.get(group) for group in map(str, here)):
             raise ConfigError("restore", f"{data_dir} has a part of another backup; use an empty directory")
-        with new.open("w") as file:
-            json.dump(digests, file)
-            file.flush()
-            system.sync_all(file.fileno())
-        system.sync_name(new.replace(record))
+        system.write_file(record, BytesIO(json.dumps(digests).encode()), new)
     except (OSError, ValueError) as error:
         raise ConfigError("restore", f"cannot update {record}: {error}") from None
 

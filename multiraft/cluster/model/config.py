@@ -8,6 +8,7 @@ from typing import Literal
 
 import attrs
 
+from multiraft.cluster.model.partition import as_tuple
 from multiraft.cluster.model.site import Site
 from multiraft.config import HostConfig, dialable
 from multiraft.errors import ConfigError
@@ -34,10 +35,6 @@ def _alone(config: ClusterConfig, _: object, peers: tuple[str, ...]) -> None:
         raise ConfigError("restore", "restore on one host without peers, then have the others join it")
 
 
-def _as_tuple(values: Iterable[bytes]) -> tuple[bytes, ...]:
-    return tuple(values)
-
-
 def _boundaries(_: object, __: object, values: tuple[bytes, ...]) -> None:
     if any(not isinstance(each, bytes) or not each for each in values):
         raise ConfigError("boundaries", "each must be a key of at least one byte")
@@ -60,7 +57,7 @@ class ClusterConfig:
     host: HostConfig
     join: tuple[str, ...] = attrs.field(default=(), converter=_addresses)
     """Listen addresses of any hosts in the cluster. Without them, a new host creates a cluster."""
-    boundaries: tuple[bytes, ...] = attrs.field(default=(), converter=_as_tuple, validator=_boundaries)
+    boundaries: tuple[bytes, ...] = attrs.field(default=(), converter=as_tuple, validator=_boundaries)
     """The initial split points of a new cluster."""
     ranges: Literal["auto", "explicit"] = attrs.field(default="auto", validator=_ranges)
     """With "explicit", a new cluster has no ranges until `Cluster.create_range`, and none splits or merges

@@ -24,7 +24,7 @@ GROUPS_MAX = 1 << 16
 """That a store may begin with. Later they divide without a limit."""
 
 
-def _as_tuple(values: Iterable[bytes]) -> tuple[bytes, ...]:
+def as_tuple(values: Iterable[bytes]) -> tuple[bytes, ...]:
     return tuple(values)
 
 
@@ -62,9 +62,7 @@ class Ranges:
         ConfigError: The boundaries are not ascending, or one is empty.
     """
 
-    boundaries: tuple[bytes, ...] = attrs.field(
-        default=(), converter=_as_tuple, validator=_checked_boundaries
-    )
+    boundaries: tuple[bytes, ...] = attrs.field(default=(), converter=as_tuple, validator=_checked_boundaries)
     ids: tuple[GroupId, ...] = ()
     """The groups in the order of their keys. Empty: 1 to N, as a cluster begins with."""
 
@@ -162,11 +160,6 @@ class Ranges:
     def fingerprint(self) -> bytes:
         """What two hosts compare to know that they divide the keys in the same way."""
         return hashlib.sha256(cbor2.dumps([1, FIRST_GROUP, list(self.boundaries)])).digest()
-
-
-def covers(keys: KeyRange, start: bytes, end: bytes | None) -> bool:
-    """Whether all keys from `start` to `end` are among these."""
-    return start in keys and (keys.end is None or (end is not None and end <= keys.end))
 
 
 def _check_groups(groups: int) -> None:

@@ -103,18 +103,11 @@ def read_cursor(word: bytes) -> int:
 def read_options(words: Words, *, kinds: bool) -> tuple[bytes, int, int | None]:
     """MATCH, COUNT and TYPE. Raises: Wrong."""
     pattern, count, kind = b"*", COUNT, None
-    for option, value in zip(words[::2], [*words[1::2], None], strict=False):
-        if value is None:
+    for option, (value,) in keywords(words, {b"MATCH": 1, b"COUNT": 1} | ({b"TYPE": 1} if kinds else {})):
+        if option == b"MATCH":
+            pattern = value
+        elif option == b"TYPE":
+            kind = KINDS.get(value.lower(), OTHER_KIND)
+        elif (count := number(value)) < 1:
             raise Wrong(SYNTAX)
-        match option.upper():
-            case b"MATCH":
-                pattern = value
-            case b"COUNT":
-                count = number(value, NOT_AN_INTEGER)
-                if count < 1:
-                    raise Wrong(SYNTAX)
-            case b"TYPE" if kinds:
-                kind = KINDS.get(value.lower(), OTHER_KIND)
-            case _:
-                raise Wrong(SYNTAX)
     return pattern, min(count, COUNT_MAX), kind
