@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+import attrs
+
 from multiraft.peers.questions import Questions
 from multiraft.runtime.poller import Standby
 
@@ -20,15 +22,13 @@ Told = Callable[[bool], None]
 """Hears whether a word has left. False: it certainly has not."""
 
 
+@attrs.define(eq=False)
 class _Frame:
     """What is gathered for one host."""
 
-    __slots__ = ("size", "told", "words")
-
-    def __init__(self) -> None:
-        self.words: list[tuple[str, bytes]] = []
-        self.told: list[Told] = []
-        self.size = 0
+    words: list[tuple[str, bytes]] = attrs.Factory(list)
+    told: list[Told] = attrs.Factory(list)
+    size: int = 0
 
 
 class CallFrames:

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
+import attrs
 import cbor2
 import trio
 
@@ -518,17 +519,15 @@ class Calls:
             self._pending.fail(call, OutcomeUnknown(f"what {call.address} answered was lost"))
 
 
+@attrs.define(eq=False)
 class _Answer:
     """Waits for what a handler returns later, and sends it."""
 
-    __slots__ = ("_calls", "_gathers", "_name", "_peer", "_place")
-
-    def __init__(self, calls: Calls, peer: Hello, place: tuple[int, int], name: str, gathers: bool) -> None:
-        self._gathers = gathers
-        self._calls = calls
-        self._peer = peer
-        self._place = place
-        self._name = name
+    _calls: Calls
+    _peer: Hello
+    _place: tuple[int, int]
+    _name: str
+    _gathers: bool
 
     def resolve(self, value: Any) -> None:
         self._calls.answered(self._peer, self._place, ANSWERED, value, self._gathers)

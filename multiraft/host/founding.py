@@ -93,23 +93,19 @@ class Told:
             return None
 
 
+@attrs.define(eq=False, slots=False)
 class Founding:
     """What this host was told to begin, and what it answers others that want to."""
 
-    def __init__(
-        self,
-        groups: Mapping[GroupId, Group],
-        merged: Container[GroupId],
-        departed: Departed,
-    ) -> None:
-        """`merged`: groups that were taken into others here. `departed`: members that were here once."""
-        self._groups = groups
-        self._merged = merged
-        self._departed = departed
-        self._logged: set[tuple[int, str]] = set()
-        self.plan: Plan | None = None
-        self.own: MemberId = 0
-        """This host's member in `plan`."""
+    _groups: Mapping[GroupId, Group]
+    _merged: Container[GroupId]
+    """Groups that were taken into others here."""
+    _departed: Departed
+    """Members that were here once."""
+    _logged: set[tuple[int, str]] = attrs.Factory(set)
+    plan: Plan | None = None
+    own: MemberId = 0
+    """This host's member in `plan`."""
 
     def respond(self, peer: Hello, body: bytes) -> bytes | None:
         """What is here of the groups that `peer` wants to begin."""

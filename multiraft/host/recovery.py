@@ -15,6 +15,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+import attrs
+
 from multiraft.environment import Environment
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
 from multiraft.groups.contract import inner, restore
@@ -78,7 +80,7 @@ class Recovery:
             StateMachineFailed: The factory raised, or its machine has state of such a group.
         """
         self.registry.reserve({group_id: [meta.generation]}, waiter)
-        restoring = _Restoring(self, group_id, meta, write, waiter)
+        restoring = _Restoring(self, self.scheduler, group_id, meta, write, waiter)
         self.registry.make_machines([group_id], waiter, restoring.have_machine)
 
     def first_entries(self, machine: StateMachine, member: MemberId, index: int, term: int) -> list[Run]:
@@ -210,23 +212,16 @@ class _Forcing:
         self._recovery.registry.give_up([self._id], self._waiter, error)
 
 
+@attrs.define(eq=False)
 class _Restoring:
     """One group that is being made from a snapshot: a method for each step, in order."""
 
-    def __init__(
-        self,
-        recovery: Recovery,
-        group_id: GroupId,
-        meta: GroupMeta,
-        write: Callable[[], SnapshotFile],
-        waiter: Waiter,
-    ) -> None:
-        self._recovery = recovery
-        self._scheduler = recovery.scheduler
-        self._id = group_id
-        self._meta = meta
-        self._write = write
-        self._waiter = waiter
+    _recovery: Recovery
+    _scheduler: Scheduler
+    _id: GroupId
+    _meta: GroupMeta
+    _write: Callable[[], SnapshotFile]
+    _waiter: Waiter
 
     def have_machine(self, blank: Mapping[GroupId, StateMachine]) -> None:
         written = partial(self._written, blank[self._id])

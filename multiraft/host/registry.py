@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from functools import partial
 
+import attrs
+
 from multiraft.environment import Environment
 from multiraft.errors import (
     ConfigError,
@@ -183,7 +185,7 @@ class Registry:
         """
         self.reserve({group_id: [meta.generation] for group_id, (_, meta) in wanted.items()}, waiter)
         # Before anything is written: a group whose machine cannot be made must not be in the log.
-        creation = _Creation(self._scheduler, self._env, self, wanted, waiter)
+        creation = _Creation(self._scheduler, self._env, self, wanted, [*wanted], waiter)
         self.make_machines(wanted, waiter, creation.begin)
 
     def open_new(self, group_id: GroupId, machine: StateMachine) -> Group:
@@ -482,27 +484,20 @@ class Registry:
         return known
 
 
+@attrs.define(eq=False)
 class _Creation:
     """New groups that are being written to the log, a part at a time."""
 
-    def __init__(
-        self,
-        scheduler: Scheduler,
-        environment: Environment,
-        registry: Registry,
-        wanted: Mapping[GroupId, tuple[Membership | None, GroupMeta]],
-        waiter: Waiter,
-    ) -> None:
-        self._scheduler = scheduler
-        self._env = environment
-        self._registry = registry
-        self._wanted = wanted
-        self._ids = list(wanted)
-        self._waiter = waiter
-        self._machines: Mapping[GroupId, StateMachine] = {}
-        self._made: list[Group] = []
-        self._beginnings: dict[tuple[int, int], tuple[bytes, HardState, Snapshot]] = {}
-        """By the identity of a membership and a meta, which thousands of groups may share."""
+    _scheduler: Scheduler
+    _env: Environment
+    _registry: Registry
+    _wanted: Mapping[GroupId, tuple[Membership | None, GroupMeta]]
+    _ids: list[GroupId]
+    _waiter: Waiter
+    _machines: Mapping[GroupId, StateMachine] = attrs.Factory(dict)
+    _made: list[Group] = attrs.Factory(list)
+    _beginnings: dict[tuple[int, int], tuple[bytes, HardState, Snapshot]] = attrs.Factory(dict)
+    """By the identity of a membership and a meta, which thousands of groups may share."""
 
     def begin(self, machines: Mapping[GroupId, StateMachine]) -> None:
         """The groups have machines, without state."""

@@ -6,6 +6,8 @@ from collections.abc import Container
 from logging import DEBUG
 from types import MappingProxyType
 
+import attrs
+
 from multiraft.errors import GroupFailed, LaterVersion, MembershipRejected
 from multiraft.events import MembersChanged
 from multiraft.groups.forced import Forced
@@ -27,26 +29,17 @@ from multiraft.raft.trace import RaftRole
 from multiraft.types import DIRECTORY, MemberId, Role
 
 
+@attrs.define(eq=False, slots=False)
 class ConfChanges:
     """Gives groups the members that their configurations name."""
 
-    def __init__(
-        self,
-        host: HostState,
-        log: LogBatch,
-        routes: Routes,
-        steps: Steps,
-        removals: Removals,
-        staging: Staging,
-        splits: Splits,
-    ) -> None:
-        self._host = host
-        self._log = log
-        self._routes = routes
-        self._steps = steps
-        self._removals = removals
-        self._staging = staging
-        self._splits = splits
+    _host: HostState
+    _log: LogBatch
+    _routes: Routes
+    _steps: Steps
+    _removals: Removals
+    _staging: Staging
+    _splits: Splits
 
     def apply(self, group: Group, run: Run) -> str | None:
         """A configuration change takes effect when it is applied (etcd's rule, not §4.1's).

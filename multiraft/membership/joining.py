@@ -13,6 +13,8 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple, Protocol
 
+import attrs
+
 from multiraft.config import dialable
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import ConfigError, MembershipRejected, NotLeader
@@ -188,16 +190,14 @@ class Joining:
         self._sender.send(to, (*place, JoinAnswer(request.number, refused, spent)))
 
 
+@attrs.define(eq=False)
 class _Adding:
     """Waits for a change that another host asked for."""
 
-    __slots__ = ("_asker", "_group", "_joining", "_request")
-
-    def __init__(self, joining: Joining, asker: str, group: Group, request: JoinRequest) -> None:
-        self._joining = joining
-        self._asker = asker
-        self._group = group
-        self._request = request
+    _joining: Joining
+    _asker: str
+    _group: Group
+    _request: JoinRequest
 
     def resolve(self, _: object) -> None:
         self._joining.added(self._asker, self._group, self._request, None)

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import attrs
+
 from multiraft.errors import GroupFailed, GroupNotFound, LaterVersion, NotMember
 from multiraft.events import SnapshotInstalled
 from multiraft.groups.group import Group
@@ -27,34 +29,22 @@ from multiraft.snapshots.take import Snapshots
 from multiraft.types import GroupId, Index, Term
 
 
+@attrs.define(eq=False, slots=False)
 class Installer:
     """Received snapshots of a host's groups, until they are the groups' state."""
 
-    def __init__(
-        self,
-        host: HostState,
-        store: SnapshotStore,
-        snapshots: Snapshots,
-        routes: Routes,
-        bindings: Bindings,
-        steps: Steps,
-        conf_changes: ConfChanges,
-        splits: Splits,
-    ) -> None:
-        self._host = host
-        self._groups = host.groups
-        self._store = store
-        self._snapshots = snapshots
-        self._routes = routes
-        self._events = host.events
-        self._bindings = bindings
-        self._steps = steps
-        self._conf_changes = conf_changes
-        self._splits = splits
-        self._received: dict[tuple[GroupId, Index, Term], tuple[SnapshotFile, str]] = {}
-        """Files of snapshots that raft took and the log has not recorded yet, and who sent them."""
-        self.installing: dict[Group, list[AfterSync]] = {}
-        """Groups whose machine is being restored, and what waits behind that."""
+    _host: HostState
+    _store: SnapshotStore
+    _snapshots: Snapshots
+    _routes: Routes
+    _bindings: Bindings
+    _steps: Steps
+    _conf_changes: ConfChanges
+    _splits: Splits
+    _received: dict[tuple[GroupId, Index, Term], tuple[SnapshotFile, str]] = attrs.Factory(dict)
+    """Files of snapshots that raft took and the log has not recorded yet, and who sent them."""
+    installing: dict[Group, list[AfterSync]] = attrs.Factory(dict)
+    """Groups whose machine is being restored, and what waits behind that."""
 
     def deliver(self, group: Group, after_sync: AfterSync) -> None:
         """What `after_sync` waited for is on disk. Only a snapshot that comes before it may still be in the
@@ -69,7 +59,7 @@ class Installer:
 
     def snapshot_sink(self, peer: Hello, offer: SnapshotOffer) -> SnapshotSink:
         """Where the transport puts a snapshot it is offered."""
-        group = self._groups.get(offer.group)
+        group = self._host.groups.get(offer.group)
         if group is None or group.failed is not None:
             raise GroupNotFound(offer.group)
         if offer.generation != group.generation:
@@ -99,7 +89,7 @@ class Installer:
 
     def snapshot_received(self, peer: Hello, offer: SnapshotOffer, sink: SnapshotSink) -> None:
         """A snapshot file is whole and on disk: let raft decide what it is worth."""
-        group, file = self._groups.get(offer.group), sink.file
+        group, file = self._host.groups.get(offer.group), sink.file
         assert file is not None, "a finished sink knows its file"
         if group is None or group.failed is not None or offer.generation != group.generation:
             return
@@ -137,8 +127,8 @@ class Installer:
 
         def done() -> None:
             waiting = self.installing.pop(group)
-            if self._events.on:
-                self._events.emit(SnapshotInstalled(group.id, snapshot.index, file.file_bytes, sender))
+            if self._host.events.on:
+                self._host.events.emit(SnapshotInstalled(group.id, snapshot.index, file.file_bytes, sender))
             complete = not snapshot.conf_state.voters_outgoing
             self._conf_changes.members_changed(group, Membership.decode(snapshot.data), complete)
             self._splits.look(group)
