@@ -4,6 +4,7 @@ import fcntl
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -237,3 +238,21 @@ async def test_a_per_group_backup_waits_for_a_consistent_one_in_its_directory(tm
         monkeypatch.setattr(fcntl, "flock", finish_when_waited_for)
         assert await cli("backup", folder, "--per-group", "--host", served.http) == 0
         assert contents(folder) == before
+
+
+def test_two_runs_that_copy_the_same_group_at_once_leave_a_whole_file(tmp_path, monkeypatch):
+    def overtaken(source, file):
+        monkeypatch.undo()
+        file.write(source.read(2))
+        file.flush()
+        backup._copy(second, saved, "b")
+        assert saved.read_bytes() == b"second"
+        file.write(source.read())
+
+    first, second, saved = (tmp_path / name for name in ("first", "second", "5.snap"))
+    first.write_bytes(b"first")
+    second.write_bytes(b"second")
+    monkeypatch.setattr(shutil, "copyfileobj", overtaken)
+    backup._copy(first, saved, "a")
+    assert saved.read_bytes() == b"first"
+    assert {*tmp_path.iterdir()} == {first, second, saved}
