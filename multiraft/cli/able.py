@@ -10,6 +10,7 @@ import resource
 from pathlib import Path
 from typing import Final
 
+from multiraft.cli.cpus import cgroup_limits
 from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
 from multiraft.errors import MultiraftError
 from multiraft.logs import get_logger
@@ -65,20 +66,8 @@ def memory_bytes(root: str = "/") -> int:
     """
     found = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     try:
-        groups = Path(root, "proc/self/cgroup").read_text(encoding="utf-8").splitlines()
+        groups = Path(root, "proc/self/cgroup").read_text(encoding="utf-8")
     except OSError:
         return found
-    for _, controllers, path in (line.split(":", 2) for line in groups):
-        if controllers == "":
-            top, name = Path(root, "sys/fs/cgroup"), "memory.max"
-        elif "memory" in controllers.split(","):
-            top, name = Path(root, "sys/fs/cgroup/memory"), "memory.limit_in_bytes"
-        else:
-            continue
-        inner = Path(path.lstrip("/"))
-        for each in (inner, *inner.parents):  # the strictest of all of them counts
-            try:
-                found = min(found, int((top / each / name).read_text(encoding="utf-8")))
-            except (OSError, ValueError):  # it is the machine's own, or "max"
-                continue
-    return found
+    limits = cgroup_limits(groups, Path(root, "sys/fs/cgroup"), "memory", ["memory.limit_in_bytes"])
+    return min([found, *(limit for (limit,) in limits)])

@@ -45,15 +45,15 @@ class Seconds(click.FloatRange):
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 group_argument = click.argument("group_id", metavar="GROUP", type=click.IntRange(1))
-timeout_option = click.option(
+seconds_option = partial(
+    click.option,
     "--timeout",
     "timeout_s",
     type=Seconds(0, 600, min_open=True),
-    default=OUTCOME_S,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for the outcome.",
 )
+timeout_option = seconds_option(default=OUTCOME_S, help="How long to wait for the outcome.")
 
 
 class MemberName(click.ParamType[str]):
@@ -150,9 +150,13 @@ def open_api(
     at = partial(open_api, token_file=token_file, cert=cert, key=key, ca=ca)
     token = None if token_file is None else read_token(token_file, "--token-file")
     headers = {} if token is None else {"Authorization": f"Bearer {token}"}
-    context = _context(cert, key, ca) if address.startswith("https://") or any((cert, key, ca)) else None
-    certificates = TlsConfig(cert=cert, key=key, ca=ca) if cert and key and ca else None
-    return Api(place, headers, context, at, token, certificates)
+    if cert and key and ca:
+        certificates = TlsConfig(cert=cert, key=key, ca=ca)
+        return Api(place, headers, _context(certificates), at, token, certificates)
+    if address.startswith("https://") or cert or key or ca:
+        missing = "--cert" if not cert else "--key" if not key else "--ca"
+        raise ConfigError(missing, "is required: HTTPS needs --cert, --key and --ca")
+    return Api(place, headers, None, at, token)
 
 
 @attrs.frozen
@@ -301,13 +305,11 @@ class Api:
                 while data := response.read1():  # its lines would end as well where the host is lost
                     *lines, rest = (rest + data).split(b"\n")
                     yield from map(json.loads, lines)
-        except _NotConnected as error:
-            raise self._broken(error) from None
         except TimeoutError:
             raise HostUnreachable(f"{self.place} stopped responding") from None
         except IncompleteRead:
             raise HostUnreachable(f"lost the connection to {self.place}") from None
-        except (OSError, HTTPException) as error:
+        except (_NotConnected, OSError, HTTPException) as error:
             raise self._broken(error) from None
 
     def _all(self, path: str, *expected: str) -> dict[str, Any]:
@@ -332,17 +334,14 @@ class Api:
         try:
             with self._send(method, path, given, limit_s) as response:
                 kind = response.getheader("content-type", "no content type")
-                answer = Answer(response.status, kind, response.read())
-        except _NotConnected as error:
-            raise self._broken(error) from None
+                return Answer(response.status, kind, response.read())
         except TimeoutError:
             raise HostUnreachable(
                 f"{self.place} did not answer within {limit_s:g} s"
                 + ("; the change may still have been applied" if method == "POST" else "")
             ) from None
-        except (OSError, HTTPException) as error:
+        except (_NotConnected, OSError, HTTPException) as error:
             raise self._broken(error) from None
-        return answer
 
     @contextmanager
     def _send(
@@ -426,18 +425,12 @@ class Api:
 _WHICH_ADDRESS: Final = "use the host's http address, not its listen address"
 
 
-def _context(cert: str | None, key: str | None, ca: str | None) -> ssl.SSLContext:
+def _context(certificates: TlsConfig) -> ssl.SSLContext:
     """Raises: ConfigError, in the words of the command line."""
     from multiraft.transport.tls import load_tls  # imports trio, which plain HTTP does not need
 
-    for name, value in (("--cert", cert), ("--key", key), ("--ca", ca)):
-        if not value:
-            raise ConfigError(name, "is required: HTTPS needs --cert, --key and --ca")
-    assert cert is not None
-    assert key is not None
-    assert ca is not None
     try:
-        context = load_tls(TlsConfig(cert=cert, key=key, ca=ca)).client
+        context = load_tls(certificates).client
     except ConfigError as error:
         raise ConfigError(error.field.replace("tls.", "--"), error.reason) from None
     context.set_alpn_protocols(["http/1.1"])  # hosts among themselves speak HTTP/2

@@ -31,7 +31,7 @@ from multiraft.backup import (
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, json_option, timeout_option
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
 from multiraft.cli.host import for_each
-from multiraft.cli.output import print_json, progress
+from multiraft.cli.output import print_json, progress, progress_bar
 from multiraft.cli.range_backup import Cover, Piece, RangeBackup, label_in
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
@@ -133,8 +133,6 @@ def _save_consistently(
     folder: Path, base: Path | None, pause_s: float, timeout_s: float, api: Api, as_json: bool
 ) -> int:
     import trio
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
 
     from multiraft.cli.interrupt import bare
     from multiraft.ranges.backup.copy import write_backup
@@ -146,11 +144,7 @@ def _save_consistently(
     def show(done: int, total: int, received: int) -> None:
         bar.update(task, completed=done, total=total, description=f"ranges, {received / 1e6:,.0f} MB")
 
-    console = Console(stderr=True)
-    columns = BarColumn(), MofNCompleteColumn(), "{task.description}", TimeElapsedColumn()
-    with Progress(
-        *columns, console=console, transient=True, disable=as_json or not console.is_terminal
-    ) as bar:
+    with progress_bar(not as_json) as bar:
         task = bar.add_task("preparing", total=None)
         try:
             saved = trio.run(

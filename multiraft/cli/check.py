@@ -8,12 +8,10 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
 
-from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host
+from multiraft.cli.admin import Api, HostRefused, NoCluster, asks_host, seconds_option
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
-from multiraft.cli.output import print_json
+from multiraft.cli.output import print_json, progress_bar
 from multiraft.config import normalize_address
 from multiraft.counts import count
 from multiraft.errors import ConfigError
@@ -30,14 +28,7 @@ Result = dict[str, Any]
 @click.argument("group_ids", metavar="[GROUP]...", type=click.IntRange(1), nargs=-1)
 @click.option("--keep", metavar="HOST", help="Listen address of the host whose state is right.")
 @click.option("--no-repair", is_flag=True, help="Report replicas that differ, but do not replace them.")
-@click.option(
-    *("--timeout", "timeout_s"),
-    type=Seconds(0, 600, min_open=True),
-    default=600,
-    show_default=True,
-    metavar="SECONDS",
-    help="How long to wait for one group's check, and for new replicas.",
-)
+@seconds_option(default=600, help="How long to wait for one group's check, and for new replicas.")
 @asks_host
 def command(
     group_ids: tuple[int, ...], keep: str | None, no_repair: bool, timeout_s: float, api: Api, as_json: bool
@@ -60,11 +51,8 @@ def command(
         raise HostRefused(f"{api.place} knows no group {unknown}")
     request = {"repair": not no_repair, "keep": None if keep is None else _known_host(keep, groups)}
     results: dict[int, Result] = {}
-    console = Console(stderr=True)
-    columns = BarColumn(), MofNCompleteColumn(), "{task.description}", TimeElapsedColumn()
-    hidden = as_json or not console.is_terminal
     try:
-        with Progress(*columns, console=console, transient=True, disable=hidden) as bar:
+        with progress_bar(not as_json) as bar:
             task = bar.add_task("groups checked")
             for listing in range(LISTINGS):
                 if listing and not group_ids:

@@ -20,6 +20,7 @@ from multiraft.errors import MultiraftError
 from multiraft.runtime.spawn import python_command, python_environment
 
 STDERR_TAIL_BYTES = 4000
+STOP_TIMEOUT_S = 5.0
 
 
 class ChildFailed(MultiraftError):
@@ -69,7 +70,7 @@ class Child:
         try:
             message = json.loads(line)
         except ValueError:
-            raise ChildFailed(f"{self.name} said {line[:200]!r}") from None
+            message = None
         if not isinstance(message, dict):
             raise ChildFailed(f"{self.name} said {line[:200]!r}")
         if "failed" in message:
@@ -107,21 +108,18 @@ class Child:
             self.was_killed = True
             self.process.kill()
             await self.process.wait()
-            await self._close_pipes()
+            for pipe in (self.process.stdin, self.process.stdout):
+                if pipe is not None:
+                    await pipe.aclose()
 
-    async def stop(self, patience_s: float = 5.0) -> None:
+    async def stop(self) -> None:
         """Close its standard input, which asks it to end; kill it if it does not. Shielded."""
         with trio.CancelScope(shield=True):
             if self.process.stdin is not None:
                 await self.process.stdin.aclose()
-            with trio.move_on_after(patience_s):
+            with trio.move_on_after(STOP_TIMEOUT_S):
                 await self.process.wait()
             await self.kill()
-
-    async def _close_pipes(self) -> None:
-        for pipe in (self.process.stdin, self.process.stdout):
-            if pipe is not None:
-                await pipe.aclose()
 
 
 async def start_child(name: str, module: str, arguments: Sequence[str], log: str) -> Child:
@@ -145,9 +143,9 @@ async def start_child(name: str, module: str, arguments: Sequence[str], log: str
     return Child(name, process, log)
 
 
-async def stop_all(children: Sequence[Child], patience_s: float = 5.0) -> None:
+async def stop_all(children: Sequence[Child]) -> None:
     """End all of them, together."""
     with trio.CancelScope(shield=True):
         async with trio.open_nursery() as nursery:
             for child in children:
-                nursery.start_soon(child.stop, patience_s)
+                nursery.start_soon(child.stop)

@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import click
 
-from multiraft.cli.admin import Api, Seconds, asks_host
-from multiraft.cli.output import print_json
+from multiraft.cli.admin import Api, asks_host, seconds_option
+from multiraft.cli.output import print_result
 
 
 @click.command("compact")
-@click.option(
-    "--timeout",
-    "timeout_s",
-    type=Seconds(0, 600, min_open=True),
+@seconds_option(
     default=600.0,
-    show_default=True,
-    metavar="SECONDS",
     help="How long to wait. The compaction continues afterwards; repeat the command to wait for it again.",
 )
 @asks_host
@@ -29,8 +24,6 @@ def command(timeout_s: float, api: Api, as_json: bool) -> None:
       multiraft compact --host 10.0.0.1:8001
     """
     done = api.post("compact", {}, timeout_s)
-    if as_json:
-        print_json(done)
-    else:
-        before, after = done["bytes_before"] / 2**20, done["bytes_after"] / 2**20
-        print(f"freed {max(before - after, 0):,.1f} MiB on {api.place}; its data takes {after:,.1f} MiB")
+    before, after = done["bytes_before"] / 2**20, done["bytes_after"] / 2**20
+    text = f"freed {max(before - after, 0):,.1f} MiB on {api.place}; its data takes {after:,.1f} MiB"
+    print_result(as_json, done, text)

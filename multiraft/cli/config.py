@@ -18,6 +18,7 @@ import attrs
 import click
 
 from multiraft.admin.guard import OPEN_ADDRESS, host_of, is_loopback
+from multiraft.cli.admin import json_option
 from multiraft.cli.exits import CommandGroup
 from multiraft.cli.output import print_facts, print_json
 from multiraft.config import HostConfig, TlsConfig, normalize_address, read_token
@@ -117,7 +118,7 @@ def _notes(found: ServeConfig) -> Iterator[str]:
 
 @command.command("show")
 @file_argument
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def show(path: str, as_json: bool) -> None:
     """Print the effective configuration from FILE, the environment and the defaults.
 

@@ -16,7 +16,7 @@ import click
 from multiraft import sync
 from multiraft.cli.admin import Api, HostRefused, Seconds, asks_host, timeout_option
 from multiraft.cli.items import BATCH_KEYS, json_key, print_item, read_items
-from multiraft.cli.output import print_json, progress
+from multiraft.cli.output import print_result, progress
 from multiraft.counts import count
 from multiraft.ranges import AccessDenied, UnknownFunction, UpgradeInProgress, check_key, display, keys
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
@@ -203,10 +203,11 @@ def put(word: str, value: str, ttl: float | None, timeout_s: float, api: Api, as
         raise click.UsageError(f"VALUE: it can have at most {BYTES_MAX >> 20} MiB")
     with database(api, timeout_s) as db:
         db.put(key, data, ttl=ttl)
-    if as_json:
-        print_json(json_key(key) | {"bytes": len(data)})
-    else:
-        print(f"stored {count(len(data), 'byte')} at {display.key_text(key)}")
+    print_result(
+        as_json,
+        json_key(key) | {"bytes": len(data)},
+        f"stored {count(len(data), 'byte')} at {display.key_text(key)}",
+    )
 
 
 @click.command("delete", cls=_DataCommand, epilog=KEY_HELP)
@@ -228,7 +229,4 @@ def delete(word: str | None, prefix: str | None, timeout_s: float, api: Api, as_
     with database(api, timeout_s) as db, progress(not as_json) as shown:
         shown.say("deleting")
         deleted = db.delete_range(start, end)
-    if as_json:
-        print_json({"deleted": deleted})
-    else:
-        print(f"deleted {count(deleted, 'key')}")
+    print_result(as_json, {"deleted": deleted}, f"deleted {count(deleted, 'key')}")

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
-from itertools import islice
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from typing import Any, Final, TypeVar
 
 import click
@@ -358,42 +357,23 @@ def for_each(
     """
     done: list[tuple[int, str]] = []
     failed: list[tuple[int, str]] = []
-    began, finished = time.monotonic(), 0
+    began = time.monotonic()
     with progress(not as_json) as shown, ThreadPoolExecutor(AT_ONCE) as pool:
-        left = iter(ids)
-        under_way = {pool.submit(one, group_id): group_id for group_id in islice(left, AT_ONCE)}
         try:
-            while under_way:
-                for future in wait(under_way, return_when=FIRST_COMPLETED).done:
-                    group_id = under_way.pop(future)
-                    try:
-                        told = future.result()
-                    except MultiraftError as error:
-                        failed.append((group_id, str(error)))
-                    else:
-                        if told is not None:
-                            done.append((group_id, told))
-                    under_way.update({pool.submit(one, each): each for each in islice(left, 1)})
-                    finished += 1
+            groups = {pool.submit(one, group_id): group_id for group_id in ids}
+            for finished, future in enumerate(as_completed(groups), 1):
+                try:
+                    if (told := future.result()) is not None:
+                        done.append((groups[future], told))
+                except MultiraftError as error:
+                    failed.append((groups[future], str(error)))
                 shown.say(f"groups: {how_far(finished, len(ids), began)}")
         finally:
-            for future in under_way:
-                future.cancel()
-    return _tell(ids, done, failed, nothing, more or {}, as_json)
-
-
-def _tell(
-    ids: Sequence[int],
-    done: list[tuple[int, str]],
-    failed: list[tuple[int, str]],
-    nothing: str,
-    more: Mapping[str, object],
-    as_json: bool,
-) -> int:
+            pool.shutdown(cancel_futures=True)
     if as_json:
         print_json(
             {
-                **more,
+                **(more or {}),
                 "groups": len(ids),
                 "changed": [group for group, _ in sorted(done)],
                 "failed": [{"group": group, "reason": reason} for group, reason in sorted(failed)],

@@ -5,14 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
+from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
 
 from multiraft.backup import read_manifest
 from multiraft.cli.admin import Api, HostRefused
 from multiraft.cli.data import database, span_of
 from multiraft.cli.items import read_items
-from multiraft.cli.output import print_json
+from multiraft.cli.output import print_json, progress_bar
 from multiraft.counts import count
 from multiraft.errors import MultiraftError
 from multiraft.host.saved import why_incomplete
@@ -91,10 +90,9 @@ def restore_live(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    span, console = span_of(prefix), Console(stderr=True)
+    span = span_of(prefix)
     columns = "{task.description}", BarColumn(), MofNCompleteColumn(), "keys", TimeRemainingColumn()
-    bar = Progress(*columns, console=console, transient=True, disable=as_json or not console.is_terminal)
-    with database(api, timeout_s) as db, bar:
+    with database(api, timeout_s) as db, progress_bar(not as_json, *columns) as bar:
         task = bar.add_task("verifying", total=None)
         if (reason := why_incomplete(folder)) is not None:
             raise HostRefused(f"the backup is incomplete, and nothing was restored: {reason}")

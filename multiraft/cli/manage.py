@@ -19,7 +19,7 @@ from multiraft.cli.admin import (
     timeout_option,
 )
 from multiraft.cli.cluster_commands import POLL_S, TIMEOUT_S
-from multiraft.cli.output import print_json, progress
+from multiraft.cli.output import print_json, print_result, progress
 from multiraft.cli.status import print_group, print_members
 from multiraft.counts import count
 
@@ -54,7 +54,7 @@ def create(
     \b
       multiraft create 7 --host 10.0.0.1:8001
     """
-    _print_group(api, api.post("groups", {"id": group_id, "members": members}, timeout_s), as_json)
+    print_group(api.post("groups", {"id": group_id, "members": members}, timeout_s), api.place, as_json)
 
 
 @click.command("join")
@@ -76,7 +76,7 @@ def join(group_id: int, via: str, role: str, timeout_s: float, api: Api, as_json
       multiraft join 7 --via 10.0.0.1:7001 --host 10.0.0.4:8001
     """
     joined = api.post(f"groups/{group_id}/join", {"via": via, "role": role}, timeout_s)
-    _print_group(api, joined, as_json)
+    print_group(joined, api.place, as_json)
 
 
 @click.command("leave")
@@ -115,10 +115,7 @@ def remove(group_id: int, yes: bool, timeout_s: float, api: Api, as_json: bool) 
             "`multiraft leave` first. Pass --yes to confirm"
         )
     done = api.post(f"groups/{group_id}/remove", {}, timeout_s)
-    if as_json:
-        print_json(done)
-    else:
-        print(f"deleted group {group_id} from {api.place}")
+    print_result(as_json, done, f"deleted group {group_id} from {api.place}")
 
 
 @click.command("split")
@@ -147,10 +144,7 @@ def split(
             made = api.post("cluster/split", {"group": group_id, "at": at}, TIMEOUT_S)
         except NoCluster:
             raise not_here from None
-    if as_json:
-        print_json(made)
-    else:
-        print(f"group {group_id} was split: group {made['id']} has the rest")
+    print_result(as_json, made, f"group {group_id} was split: group {made['id']} has the rest")
 
 
 @click.command("merge")
@@ -172,10 +166,7 @@ def merge(group_id: int, right: int, timeout_s: float, api: Api, as_json: bool) 
         with suppress(NoCluster):
             found = _merge_in_cluster(api, group_id, right, timeout_s, as_json)
     found = found or api.post(f"groups/{group_id}/merge", {"right": right}, timeout_s)
-    if as_json:
-        print_json(found)
-    else:
-        print(f"merged group {right} into group {group_id}")
+    print_result(as_json, found, f"merged group {right} into group {group_id}")
 
 
 def _are_together(api: Api, *groups: int) -> bool:
@@ -240,18 +231,10 @@ def snapshot(group_id: int, timeout_s: float, api: Api, as_json: bool) -> None:
       multiraft snapshot 7 --host 10.0.0.1:8001
     """
     taken = api.post(f"groups/{group_id}/snapshot", {}, timeout_s)
-    if as_json:
-        print_json(taken)
-    else:
-        size = count(taken["bytes"], "byte")
-        print(f"group {group_id} up to index {taken['index']}: {size} in {taken['path']}")
-
-
-def _print_group(api: Api, found: dict[str, Any], as_json: bool) -> None:
-    if as_json:
-        print_json(found)
-    else:
-        print_group(found, api.place)
+    text = (
+        f"group {group_id} up to index {taken['index']}: {count(taken['bytes'], 'byte')} in {taken['path']}"
+    )
+    print_result(as_json, taken, text)
 
 
 def _print_leader(group_id: int, found: dict[str, Any], as_json: bool) -> None:

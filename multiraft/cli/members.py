@@ -74,28 +74,26 @@ def add(
     _change(api, group_id, "add", body, timeout_s, as_json)
 
 
-@command.command("remove")
-@group_argument
-@member_argument
-@expected_option
-@timeout_option
-@asks_host
-def remove(
-    group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
-) -> None:
-    """Remove a member, which may be down. Its id is never reused.
+def _add_command(name: str, example: str, summary: str) -> None:
+    """Add a command whose only argument is one member. `example` is such a member."""
+    usage = f"multiraft members {name} 7 {example} --host 10.0.0.1:8001"
 
-    \b
-      multiraft members remove 7 10.0.0.2:7001 --host 10.0.0.1:8001
-    """
-    _change(
-        api,
-        group_id,
-        "remove",
-        {"member": api.member(group_id, member), "expected": expected},
-        timeout_s,
-        as_json,
-    )
+    @command.command(name, help=f"\n{summary}\n\n\b\n  {usage}")
+    @group_argument
+    @member_argument
+    @expected_option
+    @timeout_option
+    @asks_host
+    def run(
+        group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
+    ) -> None:
+        body = {"member": api.member(group_id, member), "expected": expected}
+        _change(api, group_id, name, body, timeout_s, as_json)
+
+
+_add_command("remove", "10.0.0.2:7001", "Remove a member, which may be down. Its id is never reused.")
+_add_command("promote", "10.0.0.4:7001", "Promote a learner to voter.")
+_add_command("demote", "10.0.0.2:7001", "Demote a voter to learner.")
 
 
 @command.command("update")
@@ -121,54 +119,6 @@ def update(
     """
     body = {"member": api.member(group_id, member), "address": address_of, "expected": expected}
     _change(api, group_id, "update", body, timeout_s, as_json)
-
-
-@command.command("promote")
-@group_argument
-@member_argument
-@expected_option
-@timeout_option
-@asks_host
-def promote(
-    group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
-) -> None:
-    """Promote a learner to voter.
-
-    \b
-      multiraft members promote 7 10.0.0.4:7001 --host 10.0.0.1:8001
-    """
-    _change(
-        api,
-        group_id,
-        "promote",
-        {"member": api.member(group_id, member), "expected": expected},
-        timeout_s,
-        as_json,
-    )
-
-
-@command.command("demote")
-@group_argument
-@member_argument
-@expected_option
-@timeout_option
-@asks_host
-def demote(
-    group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
-) -> None:
-    """Demote a voter to learner.
-
-    \b
-      multiraft members demote 7 10.0.0.2:7001 --host 10.0.0.1:8001
-    """
-    _change(
-        api,
-        group_id,
-        "demote",
-        {"member": api.member(group_id, member), "expected": expected},
-        timeout_s,
-        as_json,
-    )
 
 
 @command.command("change")

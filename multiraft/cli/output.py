@@ -7,57 +7,61 @@ import shutil
 import sys
 import textwrap
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import rich.progress
 
 
-class Progress(Protocol):
-    """Where long work says how far it is."""
+class Progress:
+    """Where long work says how far it is.
 
-    live: bool
-    """False: nobody is watching, so do not spend anything on details."""
+    Args:
+        update: Replaces the line on the terminal. None: there is no terminal.
+        prefix: Begins each text.
+    """
+
+    def __init__(self, update: Callable[[str], None] | None = None, prefix: str = "") -> None:
+        self._update, self._prefix = update, prefix
+        self.live = update is not None
+        """False: nobody is watching, so do not spend anything on details."""
+
+    def prefixed(self, prefix: str) -> Progress:
+        return Progress(self._update, self._prefix + prefix)
 
     def say(self, text: str) -> None:
         """Replace what is shown."""
+        if self._update is not None:
+            self._update(self._prefix + text)
 
     def done(self, text: str) -> None:
         """A part of many minutes' work is done: a line in a file or a pipe, which sees nothing else of it."""
-
-
-class _InPipe:
-    live = False
-
-    def say(self, text: str) -> None:
-        """What would be replaced is not written."""
-
-    def done(self, text: str) -> None:
-        print(text, file=sys.stderr, flush=True)
-
-
-class _OnTerminal:
-    live = True
-
-    def __init__(self, update: Any) -> None:
-        self._update = update
-
-    def say(self, text: str) -> None:
-        self._update(text)
-
-    def done(self, text: str) -> None:
-        """The results come soon, and the line says what is next."""
+        if not self.live:
+            print(self._prefix + text, file=sys.stderr, flush=True)
 
 
 @contextmanager
 def progress(wanted: bool = True) -> Iterator[Progress]:
     """A live line on the terminal; where standard error is none, only a line for each part that is done."""
     if not (wanted and sys.stderr.isatty()):
-        yield _InPipe()
+        yield Progress()
         return
     from rich.console import Console
 
     with Console(stderr=True).status("starting") as status:
-        yield _OnTerminal(status.update)
+        yield Progress(status.update)
+
+
+def progress_bar(wanted: bool, *columns: Any) -> rich.progress.Progress:
+    """A bar that shows only on a terminal. By default it has a count, a description and the elapsed time."""
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
+
+    console = Console(stderr=True)
+    columns = columns or (BarColumn(), MofNCompleteColumn(), "{task.description}", TimeElapsedColumn())
+    return Progress(*columns, console=console, transient=True, disable=not (wanted and console.is_terminal))
 
 
 def how_far(done: int, total: int, began: float) -> str:
@@ -73,6 +77,14 @@ def print_json(value: object) -> None:
     # JSON is UTF-8. In other locales, and for undecodable file names, only escapes keep it valid.
     literal = (sys.stdout.encoding or "").lower() == "utf-8" and text.isprintable()
     print(text if literal else json.dumps(value), flush=True)
+
+
+def print_result(as_json: bool, value: object, text: str) -> None:
+    """`value` for --json, otherwise `text`."""
+    if as_json:
+        print_json(value)
+    else:
+        print(text)
 
 
 def print_facts(title: str, facts: Mapping[str, object]) -> None:

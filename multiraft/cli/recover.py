@@ -9,7 +9,6 @@ import click
 from multiraft.cli.admin import Api, HostRefused, asks_host, group_argument, timeout_option
 from multiraft.cli.exits import DONE, CommandGroup
 from multiraft.cli.host import for_all
-from multiraft.cli.output import print_json
 from multiraft.cli.status import print_group
 
 LOST_S: Final = 10
@@ -55,7 +54,7 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
             "to confirm"
         )
     if not every:
-        _print(api, api.post(f"groups/{group_id}/force-new", {}, timeout_s), as_json)
+        print_group(api.post(f"groups/{group_id}/force-new", {}, timeout_s), api.place, as_json)
         return DONE
     shares = api.get("health", "hosts")["hosts"]
     for each in shares:
@@ -88,11 +87,4 @@ def restore(group_id: int, snapshot: str, timeout_s: float, api: Api, as_json: b
       multiraft recover restore 7 --snapshot /backup/7.snap --host 10.0.0.1:8001
     """
     body = {"snapshot": snapshot}
-    _print(api, api.post(f"groups/{group_id}/restore", body, timeout_s), as_json)
-
-
-def _print(api: Api, found: dict[str, object], as_json: bool) -> None:
-    if as_json:
-        print_json(found)
-    else:
-        print_group(found, api.place)
+    print_group(api.post(f"groups/{group_id}/restore", body, timeout_s), api.place, as_json)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from multiraft.errors import ConfigError
@@ -60,8 +60,8 @@ def _checked(wanted: str) -> str:
     return wanted
 
 
-def _find(environment: Mapping[str, str] = os.environ) -> str:
-    cache = environment.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+def _find() -> str:
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     for place in (tempfile.gettempdir(), os.getcwd(), cache, "/var/tmp"):
         usable = os.path.isdir(place) and os.access(place, os.W_OK | os.X_OK)
         if usable and file_system_type(place) not in MEMORY_FILE_SYSTEMS:

@@ -201,7 +201,8 @@ def host_state(host: dict[str, Any]) -> str:
     state, silent_s = str(host.get("state", "up")), host["silent_s"]
     if silent_s is None:
         return state
-    return silence(silent_s) if state == "up" else f"{state}, {silence(silent_s)}"
+    silence = f"UNREACHABLE for {duration(silent_s)}"
+    return silence if state == "up" else f"{state}, {silence}"
 
 
 def _machine_state(hosts: list[dict[str, Any]]) -> str:
@@ -222,11 +223,6 @@ def _versions(hosts: list[dict[str, Any]]) -> str:
 def _named(addresses: list[str]) -> str:
     more = [f"{len(addresses) - GROUPS_NAMED} more hosts"] if len(addresses) > GROUPS_NAMED + 1 else []
     return " and ".join([", ".join(addresses[:GROUPS_NAMED]), *more] if more else addresses)
-
-
-def silence(seconds: float | None) -> str:
-    """Whether a host is heard."""
-    return "up" if seconds is None else f"UNREACHABLE for {duration(seconds)}"
 
 
 def duration(seconds: float) -> str:
@@ -392,15 +388,14 @@ def group(group_id: int, api: Api, as_json: bool) -> None:
     \b
       multiraft group 7 --host 10.0.0.1:8001
     """
-    found = api.group(group_id)
+    print_group(api.group(group_id), api.place, as_json)
+
+
+def print_group(found: dict[str, Any], place: str, as_json: bool) -> None:
+    """All of a group."""
     if as_json:
         print_json(found)
-    else:
-        print_group(found, api.place)
-
-
-def print_group(found: dict[str, Any], place: str) -> None:
-    """All of a group, for people."""
+        return
     row = {**found, "members": len(found["members"])}
     facts = dict(zip(COLUMNS[1:], _group_row(row)[1:], strict=True))
     facts["keys"] = key_range(found["id"], found.get("keys"), chars=None) or "-"

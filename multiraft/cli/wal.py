@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 from collections import Counter
 from typing import Any
 
@@ -12,12 +13,13 @@ import click
 from multiraft.cli.admin import json_option
 from multiraft.cli.exits import CommandGroup
 from multiraft.cli.output import print_facts, print_json, print_table
-from multiraft.cli.repair import repair
 from multiraft.counts import count
 from multiraft.errors import ConfigError
 from multiraft.storage.files import OsFiles
 from multiraft.storage.inspect import SEGMENT_ITEM, TORN_ITEM, Item, Problem, inspect_log
-from multiraft.storage.store import wal_folder
+from multiraft.storage.repair import Repair
+from multiraft.storage.salvage import DamagedGroup
+from multiraft.storage.store import repair_store, wal_folder
 
 MEASURED = (SEGMENT_ITEM, TORN_ITEM)
 """Items that are no records."""
@@ -30,9 +32,6 @@ def command() -> None:
     """Inspect, verify or repair the write-ahead log of a stopped host."""
 
 
-command.add_command(repair)
-
-
 @command.command("inspect")
 @folder_argument
 @click.option("--records", is_flag=True, help="List every record.")
@@ -43,7 +42,7 @@ def inspect(data_dir: str, records: bool, as_json: bool) -> int:
     \b
       multiraft wal inspect /var/lib/multiraft
     """
-    found = _walk(data_dir)
+    found = list(inspect_log(OsFiles(), _checked(data_dir)))
     items = [each for each in found if isinstance(each, Item)]
     problems = [each for each in found if isinstance(each, Problem)]
     summary = _summary(items, problems)
@@ -80,7 +79,7 @@ def verify(data_dir: str, as_json: bool) -> int:
     \b
       multiraft wal verify /var/lib/multiraft
     """
-    found = _walk(data_dir)
+    found = list(inspect_log(OsFiles(), _checked(data_dir)))
     problems = [each for each in found if isinstance(each, Problem)]
     if as_json:
         print_json({"ok": not problems, "problems": [attrs.asdict(each) for each in problems]})
@@ -94,12 +93,34 @@ def verify(data_dir: str, as_json: bool) -> int:
     return 1 if problems else 0
 
 
-def _walk(data_dir: str) -> list[Item | Problem]:
-    """Raises: ConfigError when there is no log."""
+@command.command("repair")
+@folder_argument
+@click.option("--yes", is_flag=True, help="Perform the repair. The default is a dry run.")
+@json_option
+def repair(data_dir: str, yes: bool, as_json: bool) -> int:
+    """Repair the log of a stopped host. Groups that may have lost data stay stopped.
+
+    The log is first copied to wal/backup-<n>, which needs as much free space as the log. The exit status is 1
+    if the log is damaged and was not repaired.
+
+    \b
+      multiraft wal repair /var/lib/multiraft
+      multiraft wal repair /var/lib/multiraft --yes
+    """
+    done = repair_store(OsFiles(), _checked(data_dir), random.SystemRandom().randrange, dry_run=not yes)
+    if as_json:
+        print_json({"ok": not done.damages, "repaired": done.backup is not None} | attrs.asdict(done))
+    else:
+        _print_repair(data_dir, done)
+    return 1 if done.damages and done.backup is None else 0
+
+
+def _checked(data_dir: str) -> str:
+    """Its absolute path. Raises: ConfigError when there is no log."""
     folder = os.path.abspath(data_dir)
     if not os.path.isdir(wal_folder(folder)):
         raise ConfigError("DATA_DIR", f"{data_dir} is not a data directory: it has no log")
-    return list(inspect_log(OsFiles(), folder))
+    return folder
 
 
 def _summary(items: list[Item], problems: list[Problem]) -> dict[str, Any]:
@@ -128,3 +149,30 @@ def _record_row(item: Item) -> tuple[object, ...]:
 def _print_problems(problems: list[Problem]) -> None:
     for each in problems:
         print(f"{each.segment}: byte {each.offset}: {each.reason}")
+
+
+def _print_repair(data_dir: str, done: Repair) -> None:
+    if not done.damages:
+        print(f"{data_dir}: the log is intact, nothing was changed")
+        return
+    for damage in done.damages:
+        print(f"{damage} ({count(damage.bytes, 'byte')} cannot be read)")
+        for seen in damage.seen:
+            print(f"  entries in it: group {seen.group}, {seen.first} to {seen.last}")
+    columns = ("group", "commit", "entries kept", "readable entries dropped")
+    print_table("damaged groups", columns, map(_damaged_row, done.damaged))
+    print(f"{count(len(done.whole), 'group')} intact, {len(done.damaged)} that may have lost data")
+    if done.backup is None:
+        print("nothing was changed; run it again with --yes to repair the log")
+    else:
+        print(f"repaired; the original log is in {done.backup}")
+        print("damaged groups stay stopped: remove each from this host, then rejoin under a new member id")
+
+
+def _damaged_row(each: DamagedGroup) -> tuple[object, ...]:
+    kept = "none" if each.kept is None else _range(each.kept)
+    return each.group, each.commit, kept, ", ".join(map(_range, each.dropped)) or "none"
+
+
+def _range(indexes: tuple[int, int]) -> str:
+    return f"{indexes[0]} to {indexes[1]}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import httpx
@@ -45,21 +45,17 @@ class Changes:
     async def join(self, joining: Sequence[ClusterHost]) -> None:
         """Start further hosts; return when they have their share."""
         await self.start(joining)
-        await self.share()
+        with self._within("replicas to be rebalanced onto the new hosts"):
+            await self.wait(self._is_shared)
 
-    async def start(self, joining: Sequence[ClusterHost], settings: Mapping[str, object] = SETTINGS) -> None:
-        """Start further hosts; return when the cluster has them, and these settings. They get their share a
+    async def start(self, joining: Sequence[ClusterHost]) -> None:
+        """Start further hosts; return when the cluster has them, and `SETTINGS`. They get their share a
         second later."""
         for host in joining:
             await self.cluster.start(host)
         with self._within("the new hosts to register"):
             await self.wait(lambda found: len(found["hosts"]) == len(self.cluster.up))
-            await self.tell("settings", settings)
-
-    async def share(self) -> None:
-        """Return when each host has its share."""
-        with self._within("replicas to be rebalanced onto the new hosts"):
-            await self.wait(self._is_shared)
+            await self.tell("settings", SETTINGS)
 
     async def divide(self, groups: int, size: int) -> None:
         """Have ranges divide by themselves until there are so many; return when each host has its share.
@@ -103,14 +99,10 @@ class Changes:
             await self.cluster.stop(leaving)
             await self._remove(leaving)
 
-    async def look(self, *, groups: bool = False) -> Found | None:
-        """How the cluster is. None: it says nothing yet.
-
-        Args:
-            groups: Have all groups named, and not only the first that waits for something.
-        """
+    async def look(self) -> Found | None:
+        """How the cluster is. None: it says nothing yet."""
         try:
-            answer = await self.steady.client.get(f"/admin/cluster{'' if groups else BRIEF}")
+            answer = await self.steady.client.get(f"/admin/cluster{BRIEF}")
         except httpx.TransportError:
             return None
         return dict(answer.json()) if answer.status_code == 200 else None
@@ -122,8 +114,8 @@ class Changes:
                 return
             await trio.sleep(POLL_S)
 
-    async def wait(self, condition: Callable[[Found], bool], *, groups: bool = False) -> None:
-        """Return once the cluster is so; `groups`: as for `look`.
+    async def wait(self, condition: Callable[[Found], bool]) -> None:
+        """Return once the cluster is so.
 
         Raises:
             ChildFailed: One of its hosts has ended.
@@ -131,7 +123,7 @@ class Changes:
         """
         before, since = None, trio.current_time()
         while True:
-            found = await self.look(groups=groups)
+            found = await self.look()
             if found is not None and condition(found):
                 return
             for host in self.cluster.up:
@@ -147,15 +139,12 @@ class Changes:
     async def tell(self, what: str, body: Mapping[str, object]) -> Found:
         """Raises: MultiraftError."""
         while True:
-            try:
+            with suppress(httpx.TransportError):
                 answer = await self.steady.client.post(f"/admin/cluster/{what}{BRIEF}", json=body)
-            except httpx.TransportError:
-                await trio.sleep(POLL_S)
-                continue
-            if answer.status_code == 200:
-                return dict(answer.json())
-            if answer.status_code not in AGAIN:
-                raise MultiraftError(f"the cluster refused {what}: {answer.json()['reason']}")
+                if answer.status_code == 200:
+                    return dict(answer.json())
+                if answer.status_code not in AGAIN:
+                    raise MultiraftError(f"the cluster refused {what}: {answer.json()['reason']}")
             await trio.sleep(POLL_S)
 
     @contextmanager

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from contextlib import suppress
 from urllib.parse import quote_from_bytes
 
 import attrs
@@ -23,12 +23,12 @@ async def busiest_leader(
     cluster: Cluster, besides: ClusterHost | None = None
 ) -> tuple[ClusterHost, list[int]]:
     """The host that leads most groups, `besides` left out, and these groups."""
-    led: list[tuple[ClusterHost, list[int]]] = []
-    for host in [host for host in cluster.up if host is not besides]:
-        status = await cluster.status(host)
-        rows = [] if status is None else status["groups"]
-        led.append((host, [row["id"] for row in rows if row["role"] == "leader"]))
-    return max(led, key=lambda each: len(each[1]))
+    led = {
+        host: [row["id"] for row in await cluster.groups(host) if row["role"] == "leader"]
+        for host in cluster.up
+        if host is not besides
+    }
+    return max(led.items(), key=lambda each: len(each[1]))
 
 
 async def measure_failover(cluster: Cluster, groups: Sequence[int], killed_at: float) -> list[float]:
@@ -41,8 +41,7 @@ async def measure_failover(cluster: Cluster, groups: Sequence[int], killed_at: f
     gaps: list[float] = []
 
     async def ask(host: ClusterHost) -> None:
-        status = await cluster.status(host)
-        found = {row["id"] for row in _rows(status) if row["role"] == "leader"} & missing
+        found = {row["id"] for row in await cluster.groups(host) if row["role"] == "leader"} & missing
         missing.difference_update(found)
         gaps.extend([trio.current_time() - killed_at] * len(found))
 
@@ -56,10 +55,10 @@ async def measure_failover(cluster: Cluster, groups: Sequence[int], killed_at: f
 
 async def wait_caught_up(cluster: Cluster, host: ClusterHost) -> None:
     """Return when `host` has applied what the other hosts had committed at the call."""
-    wanted = [row for other in cluster.up if other is not host for row in _rows(await cluster.status(other))]
+    wanted = [row for other in cluster.up if other is not host for row in await cluster.groups(other)]
     while wanted:
         await trio.sleep(POLL_S)
-        applied = {row["id"]: row["applied"] for row in _rows(await cluster.status(host))}
+        applied = {row["id"]: row["applied"] for row in await cluster.groups(host)}
         wanted = [row for row in wanted if applied.get(row["id"], 0) < row["commit"]]
 
 
@@ -126,19 +125,13 @@ async def read_range(host: ClusterHost, start: bytes, end: bytes | None) -> dict
         query = f"/kv?limit=10000&start={quote_from_bytes(following, safe='')}"
         if end is not None:
             query += f"&end={quote_from_bytes(end, safe='')}"
-        try:
+        response = None
+        with suppress(httpx.TransportError):
             response = await host.client.get(query, headers={"Accept": "application/cbor"})
-        except httpx.TransportError:
-            await trio.sleep(RETRY_S)
-            continue
-        if response.status_code != 200:
+        if response is None or response.status_code != 200:
             await trio.sleep(RETRY_S)
             continue
         page = cbor2.loads(response.content)
         found.update((item["key"], item["value"]) for item in page["items"])
         following = page["next"]
     return found
-
-
-def _rows(status: Mapping[str, Any] | None) -> Sequence[Mapping[str, Any]]:
-    return [] if status is None else status["groups"]

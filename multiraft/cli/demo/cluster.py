@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -10,11 +10,9 @@ import attrs
 import httpx
 import trio
 
-from multiraft.cli.children import Child, start_child, stop_all
+from multiraft.cli.children import Child, start_child
 from multiraft.cli.demo.redis_door import RedisDoor
 from multiraft.cli.ports import free_ports
-from multiraft.errors import MultiraftError
-from multiraft.kv.ranges import FIRST_GROUP, Ranges, encode_key
 
 REQUEST_TIMEOUT_S = 45.0
 """Longer than a host tries, as the host's answer says more than a timeout."""
@@ -71,10 +69,10 @@ class Cluster:
         """Have it end in order, and wait for that."""
         child, host.child = host.child, None
         if child is not None:
-            await stop_all([child])
+            await child.stop()
 
-    async def status(self, host: ClusterHost) -> Mapping[str, Any] | None:
-        """All of its `/admin/status`; None: it does not answer.
+    async def groups(self, host: ClusterHost) -> list[Mapping[str, Any]]:
+        """The rows of its `/admin/status`; none if it does not answer.
 
         Raises:
             ChildFailed: Its process has ended although nobody killed it.
@@ -84,44 +82,17 @@ class Cluster:
         try:
             response = await host.client.get("/admin/status", params={"limit": 10_000})
         except httpx.TransportError:
-            return None
-        return dict(response.json()) if response.status_code == 200 else None
+            return []
+        return list(response.json()["groups"]) if response.status_code == 200 else []
 
     async def wait_leaders(self, groups: int) -> None:
         """Return when every host that is up has all the groups and knows a leader of each."""
         for host in self.up:
-            while not _complete(await self.status(host), groups):  # noqa: ASYNC110 - in another process
+            while not _complete(await self.groups(host), groups):  # noqa: ASYNC110 - in another process
                 await trio.sleep(POLL_S)
 
 
-async def divide(client: httpx.AsyncClient, keys: Iterable[bytes], groups: int) -> None:
-    """Have the one group that hosts began with become `groups`, with about equally many keys each.
-
-    They divide by themselves when they have grown. This is for who cannot wait for that.
-
-    Args:
-        client: Of one of the hosts.
-
-    Raises:
-        MultiraftError: It was refused.
-    """
-
-    async def cut(group: int, at: Sequence[bytes]) -> None:
-        if at:
-            middle = len(at) // 2
-            body = {"at": encode_key(at[middle])}
-            answer = await client.post(f"/admin/groups/{group}/split", json=body)
-            if answer.status_code != 201:
-                raise MultiraftError(f"group {group} was not split: {answer.text}")
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(cut, group, at[:middle])
-                nursery.start_soon(cut, answer.json()["id"], at[middle + 1 :])
-
-    await cut(FIRST_GROUP, Ranges.sampled(keys, groups).boundaries)
-
-
-def _complete(status: Mapping[str, Any] | None, groups: int) -> bool:
-    rows = [] if status is None else status["groups"]
+def _complete(rows: Sequence[Mapping[str, Any]], groups: int) -> bool:
     return len(rows) == groups and all(row["leader"] is not None for row in rows)
 
 

@@ -158,16 +158,16 @@ async def _demo(groups: int, payload: int, data_dir: str | None, failover: Failo
             await trio.Path(folder, "keys.txt").write_bytes(b"\n".join(key for key, _ in pairs))
             options = ["--groups", str(groups), "--sample", f"{folder}/keys.txt"]
         async with open_cluster(folder, hosts, begin=begin, options=options) as cluster:
-            return await _Run(cluster, Ledger(), Report(), view).run(pairs, groups, payload, failover)
+            return await _Run(cluster, view).run(pairs, groups, payload, failover)
 
 
 class _Run:
     """One demo, step by step."""
 
-    def __init__(self, cluster: Cluster, ledger: Ledger, report: Report, view: View) -> None:
+    def __init__(self, cluster: Cluster, view: View) -> None:
         self._cluster = cluster
-        self._ledger = ledger
-        self._report = report
+        self._ledger = Ledger()
+        self._report = Report()
         self._view = view
         view.names = {host.listen: host.name for host in cluster.hosts}
         self._changes = Changes(cluster)

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import Any
 
 from multiraft.cli.demo.workload import Ledger
 from multiraft.counts import count
@@ -15,48 +15,16 @@ BAR = 24
 """Characters of the longest bar."""
 
 
-class View(Protocol):
-    """Where the demo says what happens."""
+class View:
+    """Where the demo says what happens. `display` is rich's `Live`, or None if there is no terminal."""
 
-    live: bool
-    """False: nobody is watching."""
-    names: Mapping[str, str]
-    """Names of hosts by their addresses. The cluster only has numbers, in the order of joining."""
-    page: str
-    """The URL of a host's page, while it is served; else empty."""
-
-    def step(self, text: str) -> None:
-        """Something else begins."""
-
-    def show(self, found: Mapping[str, Any] | None, writes_per_s: float, ledger: Ledger) -> None:
-        """How the cluster is now; None: it says nothing yet."""
-
-    def verified(self, count: int) -> None:
-        """So many writes were read back."""
-
-
-class _Silent:
-    live = False
-    names: Mapping[str, str] = {}
-    page = ""
-
-    def step(self, text: str) -> None:
-        """In a pipe there is nothing to see."""
-
-    def show(self, found: Mapping[str, Any] | None, writes_per_s: float, ledger: Ledger) -> None:
-        """The same."""
-
-    def verified(self, count: int) -> None:
-        """The same."""
-
-
-class _OnTerminal:
-    live = True
-
-    def __init__(self, live: Any) -> None:
+    def __init__(self, display: Any) -> None:
+        self.live = display is not None
         self.names: Mapping[str, str] = {}
+        """Names of hosts by their addresses. The cluster only has numbers, in the order of joining."""
         self.page = ""
-        self._live = live
+        """The URL of a host's page, while it is served; else empty."""
+        self._display = display
         self._began = time.monotonic()
         self._steps: list[tuple[float, str]] = []
         self._found: Mapping[str, Any] = {}
@@ -67,6 +35,7 @@ class _OnTerminal:
         self._draw()
 
     def show(self, found: Mapping[str, Any] | None, writes_per_s: float, ledger: Ledger) -> None:
+        """How the cluster is now; None: it says nothing yet."""
         self._found = found or self._found
         self._traffic = f"{writes_per_s:,.0f} writes/s, {len(ledger.acknowledged):,} acknowledged"
         if ledger.complaints:
@@ -77,12 +46,14 @@ class _OnTerminal:
         self._traffic = f"{count:,} read back"
 
     def _draw(self) -> None:
+        if not self.live:
+            return
         from rich.console import Group
 
         lines = [f"[dim]{at:5.0f} s[/]  {text}" for at, text in self._steps]
         lines[-1] = lines[-1].replace("[/]  ", "[/]  [bold]", 1) + "[/]"
         page = [f"[dim]web UI:[/] {self.page}"] if self.page else []
-        self._live.update(Group(*lines, *self._table(), self._traffic, *page))
+        self._display.update(Group(*lines, *self._table(), self._traffic, *page))
 
     def _name(self, host: Mapping[str, Any]) -> str:
         return self.names.get(host["address"], str(host["number"]))
@@ -121,10 +92,10 @@ class _OnTerminal:
 def viewing() -> Iterator[View]:
     """A live view on standard error; nothing at all where that is no terminal."""
     if not sys.stderr.isatty():
-        yield _Silent()
+        yield View(None)
         return
     from rich.console import Console
     from rich.live import Live
 
     with Live(console=Console(stderr=True), refresh_per_second=4) as live:
-        yield _OnTerminal(live)
+        yield View(live)

@@ -21,7 +21,7 @@ from multiraft.cli.lab.fit import fit as find_fit
 from multiraft.cli.lab.fit_page import fit_words
 from multiraft.cli.lab.report import check_place, document_of, read_report, write_report
 from multiraft.cli.lab.run import Plan
-from multiraft.cli.lab.sweep import SWEPT, Numbers, Point, Workloads, measure_all
+from multiraft.cli.lab.sweep import SWEPT, Numbers, Workloads, measure_all
 from multiraft.cli.lab.ycsb import MODE
 from multiraft.cli.output import print_facts, print_json, print_table, progress
 from multiraft.cli.settings import settings_option
@@ -181,7 +181,7 @@ def command(
     if fit:
         _fit(plans, p99_ms, report, earlier, data_dir, as_json=as_json)
         return
-    points = run_async(lambda: _bench(plans, runs, data_dir))
+    points = run_async(lambda: measure_all(plans, runs, data_dir))
     if report:
         write_report(report, document_of(points, data_dir, None), earlier)
     results = [point.result() for point in points]
@@ -311,11 +311,6 @@ def _fit(
     _print_others(step["others"] for step in found["steps"])
     if report:
         print(f"report: {report}")
-
-
-async def _bench(plans: Sequence[Plan], runs: int, data_dir: str | None) -> list[Point]:
-    with progress() as shown:
-        return await measure_all(plans, runs, data_dir, shown)
 
 
 def _print(result: dict[str, Any], others: float) -> None:

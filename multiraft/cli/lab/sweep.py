@@ -11,7 +11,7 @@ import click
 
 from multiraft.cli.lab.run import Plan, measure
 from multiraft.cli.lab.ycsb import WORKLOADS
-from multiraft.cli.output import Progress
+from multiraft.cli.output import progress
 from multiraft.cli.settings import Size
 
 Record = dict[str, Any]
@@ -105,29 +105,15 @@ class Point:
         return summary
 
 
-async def measure_all(plans: Sequence[Plan], runs: int, data_dir: str | None, shown: Progress) -> list[Point]:
+async def measure_all(plans: Sequence[Plan], runs: int, data_dir: str | None) -> list[Point]:
     """Measure round by round, and not one plan after the other: a slow minute of the machine falls on all."""
     points = [Point(plan) for plan in plans]
     total = len(points) * runs
-    for number in range(total):
-        point = points[number % len(points)]
-        numbered = _Numbered(shown, number + 1, total)
-        point.runs.append(await measure(point.plan, data_dir, numbered))
-        if total > 1:
-            numbered.done("measured")
+    with progress() as shown:
+        for number in range(total):
+            point = points[number % len(points)]
+            numbered = shown.prefixed(f"run {number + 1} of {total}: " if total > 1 else "")
+            point.runs.append(await measure(point.plan, data_dir, numbered))
+            if total > 1:
+                numbered.done("measured")
     return points
-
-
-class _Numbered:
-    """Says which run it is before what it does."""
-
-    def __init__(self, shown: Progress, number: int, total: int) -> None:
-        self.live = shown.live
-        self._shown = shown
-        self._before = f"run {number} of {total}: " if total > 1 else ""
-
-    def say(self, text: str) -> None:
-        self._shown.say(self._before + text)
-
-    def done(self, text: str) -> None:
-        self._shown.done(self._before + text)

@@ -19,11 +19,11 @@ import trio
 
 from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.bench_host import Worker, main
-from multiraft.cli.lab.loads import Load
+from multiraft.cli.lab.loads import BACKOFF_S, TRANSIENT, Load
 from multiraft.cli.lab.transaction_load import TransactionLoad
 from multiraft.cli.lab.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
 from multiraft.cluster import Node, PeersConfig
-from multiraft.errors import MembershipRejected, NoLeader, OutcomeUnknown, ProposalDropped
+from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory
@@ -37,8 +37,6 @@ from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
 
-AT_ONCE: Final = 256
-"""Records that are loaded, or looked for, at a time."""
 CHECKED_MAX: Final = 10_000
 POOL_BYTES: Final = 1 << 20
 """Values are pieces of so many random bytes. RocksDB would compress a single repeated value to nothing."""
@@ -85,9 +83,9 @@ class YcsbLoad(Load):
         started = perf_counter()
         try:
             await getattr(self, operation)()
-        except (NoLeader, OutcomeUnknown, ProposalDropped):
+        except TRANSIENT:
             self.failures += 1
-            await trio.sleep(0.01)
+            await trio.sleep(BACKOFF_S)
         else:
             self.operations += 1
             self.taken.setdefault(operation, []).append(round((perf_counter() - started) * 1e6))
@@ -97,8 +95,7 @@ class YcsbLoad(Load):
         return keys[self._chooser.next(len(keys))]
 
     async def read(self) -> None:
-        key = self._chosen()
-        await self._store.query(strings.get, key)
+        await self._store.query(strings.get, self._chosen())
 
     async def update(self) -> None:
         await self.put(self._chosen())
@@ -125,18 +122,11 @@ class YcsbLoad(Load):
 
     async def check(self, keys: Sequence[bytes]) -> dict[str, Any]:
         """How many of these are there."""
-        left, found = iter(keys), 0
 
-        async def look() -> None:
-            nonlocal found
-            for key in left:
-                there = await self._store.query(strings.get, key) is not None
-                found += there  # not before the await: others count meanwhile
+        async def exists(key: bytes) -> bool:
+            return await self._store.query(strings.get, key) is not None
 
-        async with trio.open_nursery() as nursery:
-            for _ in range(AT_ONCE):
-                nursery.start_soon(look)
-        return {"applied": found, "acknowledged": len(keys)}
+        return {"applied": sum(await gather(exists, keys)), "acknowledged": len(keys)}
 
     async def put(self, key: bytes) -> None:
         at = random.randrange(POOL_BYTES)
@@ -177,15 +167,7 @@ class YcsbWorker(Worker):
             self._clients = TransactionLoad(self._db, self._mode, records.keys, self._payload)
             return {}
         self._clients = load = YcsbLoad(self._db, self._workload, records, self._payload)
-        left = iter(self._written)
-
-        async def write() -> None:
-            for key in left:  # shared: each key is taken by one of the tasks
-                await load.put(key)
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(AT_ONCE):
-                nursery.start_soon(write)
+        await gather(load.put, self._written)
         return {}
 
     def make_load(self, groups: Sequence[Group]) -> Load:  # noqa: ARG002 - a client knows nothing of groups
