@@ -571,13 +571,7 @@ def config_from(values: dict[str, Any]) -> HostConfig:
     Raises:
         ConfigError: A field is unknown, missing or wrong.
     """
-    known = {field.name: field for field in attrs.fields(HostConfig)}
-    for name in values:
-        if name not in known:
-            raise no_such_field(name, known)
-    for name, field in known.items():
-        if field.default is attrs.NOTHING and name not in values:
-            raise ConfigError(name, "is required")
+    _check_fields(HostConfig, values)
     tables: dict[str, Any] = {name: _tls_from(name, values[name]) for name in _TABLES if name in values}
     return HostConfig(**{**values, **tables})
 
@@ -586,10 +580,15 @@ def _tls_from(field: str, table: Any) -> Any:
     """The field's own check refuses what is no table."""
     if not isinstance(table, dict):
         return table
-    for name in table:
-        if name not in {"cert", "key", "ca"}:
-            raise no_such_field(name, ("cert", "key", "ca"), f"{field}.")
-    for name in ("cert", "key", "ca"):
-        if name not in table:
-            raise ConfigError(f"{field}.{name}", "is required")
+    _check_fields(TlsConfig, table, f"{field}.")
     return TlsConfig(**table)
+
+
+def _check_fields(kind: type[attrs.AttrsInstance], values: Mapping[str, Any], table: str = "") -> None:
+    known = attrs.fields_dict(kind)
+    for name in values:
+        if name not in known:
+            raise no_such_field(name, known, table)
+    for name, field in known.items():
+        if field.default is attrs.NOTHING and name not in values:
+            raise ConfigError(table + name, "is required")

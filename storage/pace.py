@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable
-from types import TracebackType
 from typing import Final
 
 from multiraft.statistics import Histogram
@@ -51,8 +50,6 @@ class Pace:
     def __enter__(self) -> None:
         self._since = self.now()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._since is not None:
             self.end(self.now() - self._since)

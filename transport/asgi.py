@@ -34,6 +34,7 @@ from hypercorn.utils import wrap_app
 
 from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
+from multiraft.runtime.exception_groups import bare
 from multiraft.transport.accepted import AcceptedStream, UnreadStream
 from multiraft.transport.app import Body
 from multiraft.transport.entrance import Entrance, Stream
@@ -223,9 +224,10 @@ class HttpServer:
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         except* Exception as errors:
+            error = bare(errors)
             # Once this closes, hypercorn refuses what is asked, and then looks for it when its body comes.
-            if not (self._context.terminated.is_set() and _first(errors).startswith("KeyError")):
-                logger.info("connection ended by an error", error=_first(errors))
+            if not (self._context.terminated.is_set() and isinstance(error, KeyError)):
+                logger.info("connection ended by an error", error=f"{type(error).__name__}: {error}")
         finally:
             await trio.aclose_forcefully(raw)
 
@@ -317,9 +319,3 @@ class LaneBody:
         """Leave the rest to the libraries."""
         if self._accepted is not None:
             self._accepted.give_back()
-
-
-def _first(errors: BaseException) -> str:
-    while isinstance(errors, BaseExceptionGroup):
-        errors = errors.exceptions[0]
-    return f"{type(errors).__name__}: {errors}"

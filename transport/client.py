@@ -142,7 +142,7 @@ class Dialer:
             http2=True,
             limits=limits,
             trust_env=False,
-            socket_options=self._socket_options(),
+            socket_options=[*SOCKET_OPTIONS, *system.stall_options(self.bounds.stall_timeout_s)],
         )
 
     def request(
@@ -175,9 +175,6 @@ class Dialer:
             stream=body,
             extensions=extensions,
         )
-
-    def _socket_options(self) -> list[tuple[int, int, int]]:
-        return [*SOCKET_OPTIONS, *system.stall_options(self.bounds.stall_timeout_s)]
 
 
 class OneChunk(httpx.AsyncByteStream):
@@ -414,7 +411,7 @@ class ClientSession:
         where, root = self._address, _root(error)
         if isinstance(error, httpx.ConnectTimeout):
             return self._unreachable()
-        if isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout)):
+        if isinstance(error, httpx.ConnectError):
             reason = _innermost(error)
             if isinstance(root, OSError) and not isinstance(root, ssl.SSLError) and root.errno:
                 self.nobody = root.errno == errno.ECONNREFUSED

@@ -12,6 +12,7 @@ from multiraft.config import normalize_address
 from multiraft.interfaces import Random, Receiver, SnapshotOffer
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
+from multiraft.runtime.exception_groups import bare
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.bounds import Bounds
@@ -230,7 +231,8 @@ async def open_transport(
                     await _say_goodbye(server, http)
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        failure = _bare(group, ours)
+        # The caller's exception has caused the others.
+        failure = bare(group) if ours is None or _is_cancellation(ours) else ours
     finally:
         for listener in listeners:
             listener.socket.close()
@@ -247,18 +249,6 @@ async def _say_goodbye(server: Server, http: HttpServer) -> None:
 
 async def _raise(error: Exception) -> None:
     raise error
-
-
-def _bare(group: BaseExceptionGroup[BaseException], ours: BaseException | None) -> BaseException:
-    """The one exception that caused the others: the caller's, or the first that did not follow from
-    another."""
-    if ours is not None and not _is_cancellation(ours):
-        return ours
-    real = group.split(trio.Cancelled)[1]
-    error: BaseException = group if real is None else real
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
 
 
 def _is_cancellation(error: BaseException) -> bool:

@@ -92,11 +92,9 @@ def _listening(
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         # Accepted connections inherit these (tcp(7)).
-        for level, option, value in SOCKET_OPTIONS:
-            sock.setsockopt(level, option, value)
-        if stall_timeout_s is not None:
-            for each in system.stall_options(stall_timeout_s):
-                sock.setsockopt(*each)
+        stalls = () if stall_timeout_s is None else system.stall_options(stall_timeout_s)
+        for option in (*SOCKET_OPTIONS, *stalls):
+            sock.setsockopt(*option)
         sock.bind(sockaddr)
         sock.listen(BACKLOG)
     except OSError:

@@ -13,7 +13,7 @@ import time
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from types import TracebackType
+from typing import TypeVar
 
 import attrs
 import trio
@@ -36,6 +36,7 @@ logger = get_logger(__name__)
 STRANGERS_REMEMBERED = 256
 """Hosts of other clusters whose refusal was logged already."""
 
+T = TypeVar("T")
 StreamHandler = Callable[["ServerSession", Body], Awaitable[None]]
 
 
@@ -112,12 +113,7 @@ class _Events:
         self._kept.__enter__()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc_value: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._kept.__exit__(None, None, None)
         self._session.end("the client is gone")
         with trio.CancelScope(shield=True):
@@ -233,24 +229,31 @@ class Server:
         event = handshake.encode_event(Ended(reason, retry, stale_folder))
         return Answer(status, handshake.CONTENT_TYPE, event)
 
-    async def read_opening(self, body: Body) -> bytes | Answer:
-        """The request's body, or the refusal of one that is too long or too slow."""
+    async def read_opening(
+        self, body: Body, read: Callable[[bytes], tuple[Hello, T]]
+    ) -> tuple[Hello, T] | Answer:
+        """The decoded request, or its refusal: it is too long, too slow, invalid, or from a stranger.
+
+        Hosts of another cluster or version are logged once each.
+        """
         if self._closing:
             return self.refuse(503, f"{self.hello.address} is closing")
-        with trio.move_on_after(self.bounds.handshake_timeout_s):
-            opening = await body.read(handshake.MAX_REQUEST_BYTES)
-            if opening is not None:
-                return opening
-            return self.refuse(413, f"a request of more than {handshake.MAX_REQUEST_BYTES} bytes")
-        return self.refuse(408, "the request did not arrive in time")
-
-    def refuse_stranger(self, hello: Hello) -> Answer | None:
-        """A refusal for hosts of another cluster or version; logged once for each of them."""
-        reason = handshake.mismatch(self.hello, hello)
-        if reason is None:
-            return None
-        self._log_refused(hello, reason)
-        return self.refuse(409, reason, retry=False)
+        try:
+            with trio.move_on_after(self.bounds.handshake_timeout_s) as waiting:
+                opening = await body.read(handshake.MAX_REQUEST_BYTES)
+            if waiting.cancelled_caught:
+                return self.refuse(408, "the request did not arrive in time")
+            if opening is None:
+                return self.refuse(413, f"a request of more than {handshake.MAX_REQUEST_BYTES} bytes")
+            hello, wanted = read(opening)
+        except WireError as error:
+            return self.refuse(400, str(error), retry=False)
+        except Disconnected:
+            return self.refuse(400, "")
+        if (reason := handshake.mismatch(self.hello, hello)) is not None:
+            self._log_refused(hello, reason)
+            return self.refuse(409, reason, retry=False)
+        return hello, wanted
 
     async def _refuse_copy(self, hello: Hello) -> Answer | None:
         """A refusal for hosts whose data folder is a copy of another one's, or an old one."""
@@ -281,18 +284,10 @@ class Server:
     # --- routes -------------------------------------------------------------------------------
 
     async def _say_hello(self, body: Body, _: str) -> Answer:
-        try:
-            opening = await self.read_opening(body)
-            if isinstance(opening, Answer):
-                return opening
-            hello, lane = handshake.read_lane_request(opening)
-        except WireError as error:
-            return self.refuse(400, str(error), retry=False)
-        except Disconnected:
-            return self.refuse(400, "")
-        refusal = self.refuse_stranger(hello)
-        if refusal is not None:
-            return refusal
+        opening = await self.read_opening(body, handshake.read_lane_request)
+        if isinstance(opening, Answer):
+            return opening
+        hello, lane = opening
         refusal = await self._refuse_copy(hello)
         if refusal is not None:
             return refusal

@@ -24,7 +24,6 @@ from multiraft.transport import handshake
 from multiraft.transport.app import Answer, Body, Disconnected
 from multiraft.transport.asgi import LaneBody
 from multiraft.transport.client import ClientSession, Dialer
-from multiraft.transport.frames import WireError
 from multiraft.transport.handshake import Accepted, SnapshotNotSent
 from multiraft.transport.server import Server, ServerSession
 from multiraft.transport.small_snapshots import SmallSnapshots, transfer_key
@@ -221,19 +220,11 @@ class SnapshotReceiver:
 
     async def _take_offer(self, body: Body, _: str) -> Answer:
         server = self._server
-        try:
-            opening = await server.read_opening(body)
-            if isinstance(opening, Answer):
-                return opening
-            hello, offer = handshake.read_snapshot_request(opening)
-        except WireError as error:
-            return server.refuse(400, str(error), retry=False)
-        except Disconnected:
-            return server.refuse(400, "")
-        refusal = server.refuse_stranger(hello)
-        if refusal is None:
-            refusal = await self._make_way(hello, offer)
-        if refusal is not None:
+        opening = await server.read_opening(body, handshake.read_snapshot_request)
+        if isinstance(opening, Answer):
+            return opening
+        hello, offer = opening
+        if (refusal := await self._make_way(hello, offer)) is not None:
             return refusal
         try:
             sink = server.receiver.snapshot_sink(hello, offer)

@@ -16,8 +16,8 @@ from multiraft.admin.events import Streams
 from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, timed_out
 from multiraft.admin.guard import Guard
 from multiraft.admin.json_body import load_json
-from multiraft.admin.kinds import BadRequest, Integer
-from multiraft.admin.live import Recorder, Spans, Viewers, by_key, with_text_ids
+from multiraft.admin.kinds import ID, BadRequest, Integer
+from multiraft.admin.live import Recorder, with_text_ids
 from multiraft.admin.openapi import ALL_ROUTES, JSON
 from multiraft.admin.routes import GROUP_ARGUMENT, PREFIX, TIMEOUT_S, Route
 from multiraft.admin.web import HttpApp
@@ -42,23 +42,18 @@ def make_app(host: Host, guard: Guard) -> HttpApp:
     return app
 
 
-def install(app: HttpApp, host: Host, guard: Guard, spans: Spans = by_key) -> None:
-    """Add the admin API and the page to `app`, which sends errors of paths that are ours to `http_error`.
-
-    Args:
-        spans: The groups in the order of their keys, for the page's heat map.
-    """
+def install(app: HttpApp, host: Host, guard: Guard) -> None:
+    """Add the admin API and the page to `app`, which sends errors of paths that are ours to `http_error`."""
     app.guards[PREFIX] = guard.admits
     app.guards.setdefault("", guard.admits)
-    recorder = Recorder(host, spans)
-    viewers = Viewers(recorder)
+    recorder = Recorder(host)
     app.beside(recorder.run)
-    app.at_close(viewers.end)
+    app.at_close(recorder.end_views)
 
     async def live() -> Response:
         try:
             guard.check(request.headers.get, changes=False)
-            return viewers.start(host)
+            return recorder.start_view()
         except Refused as refused:
             return _failed(refused.failure)
 
@@ -119,9 +114,7 @@ def _serving(route: Route, host: Host, guard: Guard, streams: Streams) -> Callab
 
 async def _run(route: Route, host: Host, group: str) -> object:
     assert route.run is not None
-    kind = GROUP_ARGUMENT.kind
-    assert isinstance(kind, Integer)
-    group_id = kind.read_text(group, GROUP_ARGUMENT.name) if route.of_group else 0
+    group_id = ID.read_text(group, GROUP_ARGUMENT.name) if route.of_group else 0
     arguments = _read_query(route)
     if route.body is None:
         return await route.run(Call(host, group_id, arguments))

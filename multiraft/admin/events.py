@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import weakref
 from collections.abc import AsyncIterator, Callable
-from types import TracebackType
 from typing import Final
 
 import attrs
@@ -43,6 +42,18 @@ EVENT: Final = Record(
 )
 
 
+def check_room(streams: int, what: str, *, closing: bool) -> None:
+    """Raises: Refused if no further stream may start."""
+    if closing or streams >= STREAMS_MAX:
+        raise Refused(Failure(503, "TooManyStreams", f"the limit of {STREAMS_MAX} {what} is reached"))
+
+
+def endless(body: ResponseBody, content_type: str) -> Response:
+    response = Response(content_type=content_type, headers={"Cache-Control": "no-store"})
+    response.response, response.timeout = body, None
+    return response
+
+
 class Streams:
     """Those who listen now."""
 
@@ -54,16 +65,10 @@ class Streams:
 
     def start(self, host: Host) -> Response:
         """Raises: Refused when too many listen already."""
-        if self._closing or len(self._open) >= STREAMS_MAX:
-            raise Refused(
-                Failure(503, "TooManyStreams", f"the limit of {STREAMS_MAX} event streams is reached")
-            )
+        check_room(len(self._open), "event streams", closing=self._closing)
         stream = EventStream(host.events(), self._open.discard)
         self._open.add(stream)
-        response = Response(content_type=NDJSON, headers={"Cache-Control": "no-store"})
-        response.response = stream
-        response.timeout = None
-        return response
+        return endless(stream, NDJSON)
 
     def end(self) -> None:
         """The host closes: every client gets its last line."""
@@ -90,12 +95,7 @@ class EventStream(ResponseBody):
     async def __aenter__(self) -> EventStream:
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc_value: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._left(self)
         with trio.CancelScope(shield=True):
             await self._reader.aclose()

@@ -7,7 +7,7 @@ what the check refuses. Pure: no HTTP here.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
 import attrs
@@ -39,9 +39,6 @@ class Kind(Protocol):
     def read(self, value: Any, where: str) -> Any:
         """What `value` means. Raises: BadRequest, with `where` for its field."""
 
-    def parts(self) -> Sequence[Kind]:
-        """The kinds that it is made of."""
-
 
 @attrs.frozen
 class Integer:
@@ -66,9 +63,6 @@ class Integer:
             raise BadRequest(where, f"must be an integer from {self.minimum} to {self.maximum}")
         return self.read(int(text), where)
 
-    def parts(self) -> Sequence[Kind]:
-        return ()
-
 
 ID: Final = Integer(1)
 """Of groups and members."""
@@ -89,9 +83,6 @@ class Size:
         except ConfigError as error:
             raise BadRequest(where, error.reason) from None
 
-    def parts(self) -> Sequence[Kind]:
-        return ()
-
 
 @attrs.frozen
 class Number:
@@ -110,9 +101,6 @@ class Number:
         if not (value > 0 or (self.zero and value == 0)) or value > self.maximum:
             raise BadRequest(where, f"must be above 0 and at most {self.maximum:g}")
         return float(value)
-
-    def parts(self) -> Sequence[Kind]:
-        return ()
 
 
 @attrs.frozen
@@ -134,9 +122,6 @@ class Text:
             raise BadRequest(where, f"has {len(value)} characters; at most {self.longest} are allowed")
         return value
 
-    def parts(self) -> Sequence[Kind]:
-        return ()
-
 
 @attrs.frozen
 class Address:
@@ -154,9 +139,6 @@ class Address:
             raise BadRequest(where, f"{_shown(value)}: cannot dial port 0")
         return address
 
-    def parts(self) -> Sequence[Kind]:
-        return ()
-
 
 @attrs.frozen
 class Flag:
@@ -169,9 +151,6 @@ class Flag:
         if not isinstance(value, bool):
             raise BadRequest(where, f"{_shown(value)} is neither true nor false")
         return value
-
-    def parts(self) -> Sequence[Kind]:
-        return ()
 
 
 @attrs.frozen
@@ -188,9 +167,6 @@ class Choice:
             raise BadRequest(where, f"{_shown(value)} is none of {', '.join(self.words)}")
         return str(value)
 
-    def parts(self) -> Sequence[Kind]:
-        return ()
-
 
 @attrs.frozen
 class Maybe:
@@ -203,9 +179,6 @@ class Maybe:
 
     def read(self, value: Any, where: str) -> Any:
         return None if value is None else self.kind.read(value, where)
-
-    def parts(self) -> Sequence[Kind]:
-        return (self.kind,)
 
 
 @attrs.frozen
@@ -231,9 +204,6 @@ class Many:
             raise BadRequest(where, f"has {len(value)} items; {self.shortest} to {self.longest} are allowed")
         return [self.kind.read(each, f"{where}[{place}]") for place, each in enumerate(value)]
 
-    def parts(self) -> Sequence[Kind]:
-        return (self.kind,)
-
 
 @attrs.frozen
 class Table:
@@ -245,12 +215,8 @@ class Table:
         return {"type": "object", "additionalProperties": self.kind.schema()}
 
     def read(self, value: Any, where: str) -> dict[str, Any]:
-        if not isinstance(value, dict):
-            raise BadRequest(where, f"{_shown(value)} is not an object")
-        return {name: self.kind.read(each, f"{where}.{name}") for name, each in value.items()}
-
-    def parts(self) -> Sequence[Kind]:
-        return (self.kind,)
+        items = Open().read(value, where).items()
+        return {name: self.kind.read(each, f"{where}.{name}") for name, each in items}
 
 
 @attrs.frozen
@@ -264,9 +230,6 @@ class Open:
         if not isinstance(value, dict):
             raise BadRequest(where, f"{_shown(value)} is not an object")
         return value
-
-    def parts(self) -> Sequence[Kind]:
-        return ()
 
 
 REQUIRED: Final = object()
@@ -301,12 +264,10 @@ class Record:
 
     Args:
         name: Of its description among the document's components.
-        make: Makes the value of the fields, each an argument by its name. Default: a dictionary.
     """
 
     name: str
     fields: tuple[Field, ...]
-    make: Callable[..., Any] = dict
 
     def schema(self) -> Schema:
         return {"$ref": f"#/components/schemas/{self.name}"}
@@ -321,15 +282,13 @@ class Record:
         }
 
     def read(self, value: Any, where: str) -> Any:
-        if not isinstance(value, dict):
-            raise BadRequest(where or "body", f"{_shown(value)} is not an object")
         known = [field.name for field in self.fields]
-        for name in value:
+        for name in Open().read(value, where or "body"):
             if name not in known:
                 raise BadRequest(
                     _joined(where, name), f"no such field; there are: {', '.join(known) or 'none'}"
                 )
-        return self.make(**{field.name: self._field(field, value, where) for field in self.fields})
+        return {field.name: self._field(field, value, where) for field in self.fields}
 
     def _field(self, field: Field, value: Mapping[str, Any], where: str) -> Any:
         place = _joined(where, field.name)
@@ -339,15 +298,14 @@ class Record:
             raise BadRequest(place, "is missing")
         return field.default
 
-    def parts(self) -> Sequence[Kind]:
-        return tuple(field.kind for field in self.fields)
-
 
 def records_in(kind: Kind) -> dict[str, Record]:
     """All records that `kind` is made of, itself included, by name."""
-    found: dict[str, Record] = {kind.name: kind} if isinstance(kind, Record) else {}
-    for part in kind.parts():
-        found |= records_in(part)
+    if not isinstance(kind, Record):
+        return records_in(kind.kind) if isinstance(kind, Maybe | Many | Table) else {}
+    found = {kind.name: kind}
+    for field in kind.fields:
+        found |= records_in(field.kind)
     return found
 
 

@@ -13,7 +13,6 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from types import TracebackType
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -22,8 +21,7 @@ import trio
 from quart import Response
 from quart.wrappers.response import ResponseBody
 
-from multiraft.admin.events import STREAMS_MAX, about
-from multiraft.admin.failures import Failure, Refused
+from multiraft.admin.events import about, check_room, endless
 from multiraft.admin.health import described_health
 from multiraft.admin.status import plain
 from multiraft.errors import MultiraftError
@@ -52,10 +50,6 @@ class Span:
     group: GroupId
     start: str
     """Where its keys begin, for people. Empty: at the very first, or it is not divided by keys."""
-
-
-Spans = Callable[[Host], Sequence[Span]]
-"""The groups in the order of their keys."""
 
 
 def by_key(host: Host) -> Sequence[Span]:
@@ -93,15 +87,27 @@ class Sample:
 class Recorder:
     """The samples of one host, and those who wait for the next one."""
 
-    def __init__(self, host: Host, spans: Spans) -> None:
+    def __init__(self, host: Host) -> None:
         self._host = host
-        self._spans = spans
         self._rows = _Rows((), ())
         self._news = trio.lowlevel.ParkingLot()
         self.samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
         self.count = 0
         """Taken so far."""
         self.views: set[_View] = set()
+        """Pages that are open now."""
+        self._closing = False
+
+    def start_view(self) -> Response:
+        """Raises: Refused when too many are open already."""
+        check_room(len(self.views), "web UI sessions", closing=self._closing)
+        return endless(_View(self._host, self), "text/event-stream")
+
+    def end_views(self) -> None:
+        """The host closes."""
+        self._closing = True
+        for view in list(self.views):
+            view.end()
 
     async def run(self) -> None:
         """Take samples, for as long as the host serves."""
@@ -158,7 +164,7 @@ class Recorder:
 
         A row of `heat` is a range, or some that are neighbours: first key, groups, operations, busiest group.
         """
-        spans = self._spans(self._host)
+        spans = by_key(self._host)
         if spans is not self._rows.spans or self._host.groups.keys() != self._rows.groups:
             self._rows = _Rows(spans, self._host.groups)
         return {
@@ -192,39 +198,12 @@ class _Rows:
         return rows
 
 
-class Viewers:
-    """Pages that are open now."""
-
-    def __init__(self, recorder: Recorder) -> None:
-        self._recorder = recorder
-        self._open = recorder.views
-        self._closing = False
-
-    def start(self, host: Host) -> Response:
-        """Raises: Refused when too many are open already."""
-        if self._closing or len(self._open) >= STREAMS_MAX:
-            raise Refused(
-                Failure(503, "TooManyStreams", f"the limit of {STREAMS_MAX} web UI sessions is reached")
-            )
-        response = Response(content_type="text/event-stream", headers={"Cache-Control": "no-store"})
-        response.response = _View(host, self._recorder, self._open)
-        response.timeout = None
-        return response
-
-    def end(self) -> None:
-        """The host closes."""
-        self._closing = True
-        for view in list(self._open):
-            view.end()
-
-
 class _View(ResponseBody):
     """One answer: the samples there are, then each event and each further sample."""
 
-    def __init__(self, host: Host, recorder: Recorder, views: set[_View]) -> None:
+    def __init__(self, host: Host, recorder: Recorder) -> None:
         self._events = host.events(limit=1000)
         self._recorder = recorder
-        self._views = views
         self._seen = 0
         self._first = message("host", {"address": host.address, "cluster_id": host.config.cluster_id})
         self._over = False
@@ -235,16 +214,11 @@ class _View(ResponseBody):
         self._waiting.cancel()
 
     async def __aenter__(self) -> _View:
-        self._views.add(self)
+        self._recorder.views.add(self)
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc_value: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self._views.discard(self)
+    async def __aexit__(self, *_: object) -> None:
+        self._recorder.views.discard(self)
         with trio.CancelScope(shield=True):
             await self._events.aclose()
 

@@ -17,8 +17,8 @@ from multiraft.admin.guard import Guard, is_loopback
 from multiraft.admin.web import HttpApp
 from multiraft.config import HostConfig, normalize_address, read_token
 from multiraft.host.host import Host
-from multiraft.host.open import bare
 from multiraft.logs import get_logger
+from multiraft.runtime.exception_groups import ungrouped
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.listening import listen_on
@@ -99,10 +99,11 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
     if config.admin_token_file is not None:
         token = await run_in_thread(read_token, config.admin_token_file)
     certificates = None if tls is None else await run_in_thread(CertificateWatch, tls)
-    listeners = await listen_on(normalize_address(config.http, "http"), "http")
-    try:
+    async with AsyncExitStack() as stack:
+        stack.enter_context(ungrouped())
+        listeners = await stack.enter_async_context(listening(config.http, "http"))
         if shared is not None:
-            listeners += await listen_on(normalize_address(shared, "http"), "http", shared=True)
+            listeners.extend(await listen_on(normalize_address(shared, "http"), "http", shared=True))
         loopback = all(is_loopback(each.socket.getsockname()[0]) for each in listeners)
         front = Front()
         server = HttpServer(
@@ -112,7 +113,7 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
             idle_timeout_s=config.http_idle_timeout_s,
             ssl_context=None if tls is None else tls.server,
         )
-        async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
+        async with trio.open_nursery() as nursery:
             probes = None
             if config.probe_http is not None:
                 bound = await stack.enter_async_context(listening(config.probe_http, "probe_http"))
@@ -131,12 +132,6 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
                 probes,
             )
             nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        error = bare(group)
-        raise error from error.__cause__
-    finally:
-        for listener in listeners:
-            listener.socket.close()
 
 
 @asynccontextmanager

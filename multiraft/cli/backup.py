@@ -134,8 +134,8 @@ def _save_consistently(
 ) -> int:
     import trio
 
-    from multiraft.cli.interrupt import bare
     from multiraft.ranges.backup.copy import write_backup
+    from multiraft.runtime.exception_groups import ungrouped
 
     async def request(body: bytes) -> bytes:
         ask = partial(api.post_for_cbor, "cluster/backup", {"request": body.hex()}, timeout_s + 5 * pause_s)
@@ -144,14 +144,9 @@ def _save_consistently(
     def show(done: int, total: int, received: int) -> None:
         bar.update(task, completed=done, total=total, description=f"ranges, {received / 1e6:,.0f} MB")
 
-    with progress_bar(not as_json) as bar:
+    with progress_bar(not as_json) as bar, ungrouped():
         task = bar.add_task("preparing", total=None)
-        try:
-            saved = trio.run(
-                partial(write_backup, request, folder, base=base, pause_s=pause_s, progress=show)
-            )
-        except BaseExceptionGroup as group:
-            raise bare(group) from None
+        saved = trio.run(partial(write_backup, request, folder, base=base, pause_s=pause_s, progress=show))
     ids, size = sorted(each.group for each in saved.ranges), sum(each.size for each in saved.ranges)
     if as_json:
         print_json({"groups": len(ids), "changed": ids, "failed": [], "bytes": size, "base": saved.base})

@@ -9,6 +9,7 @@ from typing import TypeVar
 import trio
 
 from multiraft.cli.exits import Interrupted
+from multiraft.runtime.exception_groups import ungrouped
 
 T = TypeVar("T")
 
@@ -22,26 +23,11 @@ def run_async(main: Callable[[], Awaitable[T]]) -> T:
         Interrupted: One of them came.
         BaseException: Whatever `main` raised, bare.
     """
-    try:
+    with ungrouped():
         result, number = trio.run(_run, main)
-    except BaseExceptionGroup as group:
-        error = bare(group)
-        raise error from error.__cause__
     if number is not None:
         raise Interrupted(number)
     return result[0]
-
-
-def bare(error: BaseException) -> BaseException:
-    """The first exception in a group that is more than the cancellation it brought about."""
-    leaves = _leaves(error)
-    return next((leaf for leaf in leaves if not isinstance(leaf, trio.Cancelled)), leaves[0])
-
-
-def _leaves(error: BaseException) -> list[BaseException]:
-    if not isinstance(error, BaseExceptionGroup):
-        return [error]
-    return [leaf for each in error.exceptions for leaf in _leaves(each)]
 
 
 async def _run(main: Callable[[], Awaitable[T]]) -> tuple[list[T], int | None]:

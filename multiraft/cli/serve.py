@@ -15,7 +15,6 @@ import click
 import trio
 
 from multiraft.cli.exits import DONE, REMOVED
-from multiraft.cli.interrupt import bare
 from multiraft.cli.settings import settings_option
 from multiraft.config import HostConfig, config_from, dialable, normalize_address
 from multiraft.kv.config import (
@@ -29,6 +28,7 @@ from multiraft.kv.config import (
     serve_config,
 )
 from multiraft.logs import LEVELS, get_logger, log_to_stderr
+from multiraft.runtime.exception_groups import ungrouped
 from multiraft.runtime.poller import PollingClock
 from multiraft.transport.visits import raise_file_limit
 
@@ -152,7 +152,8 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     """
     wanted = _wanted(path, options)
     log_to_stderr(log_level, json=log_format == "json")
-    _check_variables()
+    for fault in misspelled(os.environ):
+        get_logger("multiraft.kv").warning(fault)
     if options["peers"] is not None:
         _check_listed(wanted, options["peers"])
     code = _application(wanted)  # before trio runs: importing a module may block
@@ -164,7 +165,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     from multiraft.cli.able import check_limits  # not for who only asks for help
 
     check_limits(wanted.host.data_dir)
-    try:
+    with ungrouped():
         if wanted.hosts is not None and options["shared_http"] is None:  # children read the same settings
             from multiraft.cli.many import COUNTED, check_folders, check_free, count_for, serve_many
 
@@ -184,9 +185,6 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
         with _traces(wanted.host):
             shares = options["shared_http"], options["shares_late"], siblings
             return trio.run(_serve, wanted, code, *shares, options["restore"], clock=PollingClock())
-    except BaseExceptionGroup as group:
-        error = bare(group)
-        raise error from error.__cause__
 
 
 def _application(wanted: ServeConfig) -> Any:
@@ -283,12 +281,6 @@ def _with_own(config: HostConfig, peers: str | None) -> list[str] | None:
     if peers is None:
         return None
     return [config.advertise or config.listen, *(peer.strip() for peer in peers.split(",") if peer.strip())]
-
-
-def _check_variables() -> None:
-
-    for fault in misspelled(os.environ):
-        get_logger("multiraft.kv").warning(fault)
 
 
 def _check_listed(wanted: ServeConfig, peers: str) -> None:

@@ -61,6 +61,7 @@ from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
 from multiraft.queues.background import THREADS_MAX
+from multiraft.runtime.exception_groups import ungrouped
 from multiraft.runtime.poller import current_poller
 from multiraft.runtime.threads import look_up_in_own_threads, run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
@@ -112,15 +113,9 @@ async def open_host(
     if not callable(machines):
         raise ConfigError("machines", f"{machines!r} cannot be called with a group id")
     look_up_in_own_threads()
-    try:
-        with tuned():
-            async with AsyncExitStack() as stack:
-                yield await _Opening(config, OsFiles() if files is None else files, stack).host(
-                    machines, wrap
-                )
-    except BaseExceptionGroup as group:
-        error = bare(group)
-        raise error from error.__cause__
+    with ungrouped(), tuned():
+        async with AsyncExitStack() as stack:
+            yield await _Opening(config, OsFiles() if files is None else files, stack).host(machines, wrap)
 
 
 @contextmanager
@@ -438,23 +433,3 @@ async def _in_thread(close: Callable[[], None]) -> None:
     """Blocking clean-up, to its end even when cancelled: a log must be closed before it is gone."""
     with trio.CancelScope(shield=True):
         await run_in_thread(close)
-
-
-def bare(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first exception of a group that is no Cancelled, if there is one. Its notes name the others."""
-    found: list[BaseException] = []
-
-    def collect(error: BaseException) -> None:
-        if isinstance(error, BaseExceptionGroup):
-            for each in error.exceptions:
-                collect(each)
-        else:
-            found.append(error)
-
-    collect(group)
-    telling = [error for error in found if not isinstance(error, trio.Cancelled)]
-    if not telling:
-        return found[0]
-    for other in telling[1:]:
-        telling[0].add_note(f"also raised: {other!r}")
-    return telling[0]

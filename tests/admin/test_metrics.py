@@ -17,7 +17,7 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 from multiraft import Member
-from multiraft.admin.metrics import table
+from multiraft.admin.metrics import DURATIONS, LAG, NUMBERS, PROCESS_UP
 from multiraft.cli.ports import free_ports
 from tests.admin.hosts import GROUP, config, make_group, served, three
 from tests.api.programs import change
@@ -30,6 +30,18 @@ needs_prometheus = pytest.mark.skipif(
     shutil.which("prometheus") is None or shutil.which("promtool") is None,
     reason="prometheus and promtool are not installed (Debian's package prometheus)",
 )
+
+
+def table() -> str:
+    """Every metric, as a table of docs/metrics.md."""
+    rows = [(spec.name, spec.kind, spec.label, spec.about) for spec in NUMBERS]
+    rows += [(name, "histogram", "", about) for name, about, _ in DURATIONS]
+    rows.append((LAG[0], "gauge histogram", "", LAG[1]))
+    rows.append((PROCESS_UP[0], "gauge", "process", PROCESS_UP[1]))
+    rows.append(("info", "gauge", "version", "Always 1. The label is the release that the host runs."))
+    lines = ["| metric | type | label | meaning |", "|---|---|---|---|"]
+    lines += [f"| `multiraft_{name}` | {kind} | {label} | {about} |" for name, kind, label, about in rows]
+    return "\n".join(lines)
 
 
 def test_the_page_has_every_metric() -> None:

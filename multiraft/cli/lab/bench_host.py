@@ -18,7 +18,6 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cli.interrupt import bare
 from multiraft.cli.lab.bench_config import host_config
 from multiraft.cli.lab.loads import CallbackLoad, Load
 from multiraft.errors import MultiraftError, NoLeader
@@ -27,6 +26,7 @@ from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.logs import get_logger, log_to_stderr
+from multiraft.runtime.exception_groups import bare
 from multiraft.runtime.system import resident_bytes
 from multiraft.types import Entry, KeyRange, Member
 
