@@ -24,7 +24,7 @@ import attrs
 
 from multiraft.errors import NO_ROOM, StorageFailed
 from multiraft.interfaces import File, Files
-from multiraft.storage.files import OsFile
+from multiraft.storage.files import OsFile, size_of
 from multiraft.storage.format import (
     BATCH_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
@@ -275,7 +275,7 @@ class Appender:
         spares_max = 1 if self._reserve.given else SPARES_MAX
         for sequence in sequences:
             path = f"{folder}/{segment_name(sequence)}"
-            if len(self._spares) < spares_max and self._is_usual(path):
+            if len(self._spares) < spares_max and size_of(files, path) == self._segment_bytes:
                 spare = segment_name(sequence, SPARE_SUFFIX)
                 files.rename(path, f"{folder}/{spare}")
                 self._spares.append(spare)
@@ -283,10 +283,3 @@ class Appender:
                 files.remove(path)
             files.sync_folder(folder)
             self.syncs += 1
-
-    def _is_usual(self, path: str) -> bool:
-        file = self._files.open(path)
-        try:
-            return file.size() == self._segment_bytes
-        finally:
-            file.close()

@@ -8,12 +8,13 @@ import os
 import stat
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from multiraft.errors import NO_ROOM, DataDirInUse, StorageFailed, StorageFull
+from multiraft.interfaces import Files
 from multiraft.runtime import system
 
-__all__ = ["OsFile", "OsFiles", "storage_error"]
+__all__ = ["OsFile", "OsFiles", "size_of", "storage_error"]
 
 
 # Errors of file systems that lack an operation. No standard says which one they return.
@@ -41,6 +42,11 @@ def storage_error(error: BaseException, doing: str) -> StorageFailed:
     translated = kind(f"{doing}: {error}")
     translated.__cause__ = error
     return translated
+
+
+def size_of(files: Files, path: str) -> int:
+    with closing(files.open(path)) as file:
+        return file.size()
 
 
 def _lacking(error: OSError, path: str, what: str) -> OSError:

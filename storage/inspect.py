@@ -34,7 +34,7 @@ from multiraft.storage.segment import (
     Scan,
     Segment,
     claims,
-    headers_from,
+    next_batch,
     segment_name,
 )
 from multiraft.storage.shelf import Shelf
@@ -122,11 +122,6 @@ def inspect_log(files: Files, data_dir: str) -> Iterator[Item | Problem]:
         yield Problem(segment_name(start), 0, "the segment is missing")
 
 
-def verify_log(files: Files, data_dir: str) -> list[Problem]:
-    """All problems of the log in `data_dir`; none: it opens with everything that was acknowledged."""
-    return [found for found in inspect_log(files, data_dir) if isinstance(found, Problem)]
-
-
 def _completeness(replay: Replay, sequences: list[int], start: int) -> Iterator[Problem]:
     start = max(1, start, replay.start)
     if sequences and sequences[0] > start:
@@ -169,7 +164,7 @@ class _Walk:
             if isinstance(problem, Item):
                 return
             replay = None
-            again = self._next(end.offset + 1, stop)
+            again = next_batch(file, header, end.offset + 1, stop)
             if again is None:
                 return
             scan = Scan(file, header, stop, begin=again[0], chain=again[1])
@@ -192,15 +187,6 @@ class _Walk:
             return Problem(self._name, end.offset, f"the log has lost its end: {lost}")
         if end.reason and found.extent > end.offset:
             return Item(self._name, end.offset, found.extent - end.offset, TORN_ITEM)
-        return None
-
-    def _next(self, offset: int, stop: int | None) -> tuple[int, int] | None:
-        """The next batch header that has records, and the chain value it continues."""
-        for at, found in headers_from(self._file, self._header, offset):
-            if stop is not None and at >= stop:
-                return None
-            if found.length:
-                return at, found.previous
         return None
 
     def _batch(self, batch: Batch, segment: Segment, replay: Replay | None) -> Iterator[Item | Problem]:

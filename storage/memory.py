@@ -18,6 +18,7 @@ import errno
 import posixpath
 from collections import Counter
 from collections.abc import Callable
+from copy import deepcopy
 from itertools import pairwise
 
 import attrs
@@ -303,23 +304,9 @@ class MemoryFiles:
     def copy(self) -> MemoryFiles:
         """Another disk with the same content, unsynced parts included, and no locks or faults."""
         twin = MemoryFiles()
-        twins: dict[int, _Node] = {}
-
-        def twin_of(node: _Node) -> _Node:
-            if id(node) not in twins:
-                made = twins[id(node)] = _Node()
-                made.data, made.size = bytearray(node.data), node.size
-                made.durable, made.durable_size = bytearray(node.durable), node.durable_size
-                made.pending = list(node.pending)
-            return twins[id(node)]
-
-        twin._names = {path: twin_of(node) for path, node in self._names.items()}
-        twin._durable_names = {path: twin_of(node) for path, node in self._durable_names.items()}
-        twin._pending = [
-            _NameChange(c.target, None if c.node is None else twin_of(c.node), c.source)
-            for c in self._pending
-        ]
-        twin._folders = set(self._folders)
+        twin._names, twin._durable_names, twin._pending, twin._folders = deepcopy(
+            (self._names, self._durable_names, self._pending, self._folders)
+        )
         return twin
 
     def read_file(self, path: str) -> bytes:

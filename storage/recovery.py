@@ -35,7 +35,6 @@ irrelevant by a later COMPACT, SNAPSHOT or REMOVE, or else the log is damaged.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import closing
 from itertools import pairwise
 from typing import Final
@@ -45,6 +44,7 @@ import attrs
 from multiraft.errors import CorruptRecord
 from multiraft.interfaces import File, Files
 from multiraft.storage.batch import Groups
+from multiraft.storage.files import size_of
 from multiraft.storage.format import SEGMENT_HEADER_BYTES, SegmentHeader, UnknownFormat
 from multiraft.storage.reached import NAME, LostEnd, Reached
 from multiraft.storage.replay import Replay
@@ -61,9 +61,6 @@ from multiraft.storage.segment import (
     sequence_of,
 )
 from multiraft.storage.shelf import Shelf
-
-Progress = Callable[[int, int], None]
-"""Called with the bytes read so far and the bytes there are."""
 
 _REWRITE_BYTES: Final = 1 << 20
 
@@ -115,7 +112,6 @@ def recover(
     shelf: Shelf,
     groups: Groups,
     segment_bytes: int,
-    progress: Progress | None,
     *,
     strict: bool = False,
     reached: Reached,
@@ -131,19 +127,16 @@ def recover(
     sequences = needed(found)
     _refuse_gaps(sequences)
     headers = _good_headers(found, sequences)
-    sizes = [_size(files, f"{folder}/{segment_name(s)}") for s in sequences]
+    sizes = [size_of(files, f"{folder}/{segment_name(s)}") for s in sequences]
     replay = Replay(shelf, groups)
     tail = _Tail(End(0, 0, 0, ""), Claims(0, 0))
-    batches = done = 0
+    batches = 0
     for number, header in enumerate(headers):
         segment = Segment(header, sizes[number])
         replay.add(segment)
         successor = headers[number + 1] if number + 1 < len(headers) else None
         with closing(files.open(f"{folder}/{segment.name}")) as file:
             batches += _replay_segment(file, segment, successor, replay, tail)
-        done += sizes[number]
-        if progress is not None:
-            progress(done, sum(sizes))
     start = max([1, replay.start, *(header.start for header in headers)])
     if sequences and sequences[0] > start:
         raise CorruptRecord(segment_name(start), 0, "the segment is missing")
@@ -163,7 +156,7 @@ def recover(
     spares = _clean(files, folder, names, segment_bytes)
     for sequence in found.keys() - set(sequences):
         files.remove(f"{folder}/{segment_name(sequence)}")
-    report = RecoveryReport(len(headers), done, batches, replay.records, len(groups), torn, log_end)
+    report = RecoveryReport(len(headers), sum(sizes), batches, replay.records, len(groups), torn, log_end)
     if not headers:
         return Recovered(report, start, 1, 0, 0, spares)
     if tail.end.offset == SEGMENT_HEADER_BYTES:
@@ -250,11 +243,6 @@ def _good_headers(found: dict[int, SegmentHeader | ValueError], sequences: list[
     return headers
 
 
-def _size(files: Files, path: str) -> int:
-    with closing(files.open(path)) as file:
-        return file.size()
-
-
 def _check_sealed(name: str, end: End, successor: SegmentHeader) -> None:
     if end.offset != successor.previous_end:
         raise CorruptRecord(name, end.offset, end.reason or "the segment ends too early")
@@ -288,7 +276,7 @@ def _clean(files: Files, folder: str, names: list[str], segment_bytes: int) -> l
         if sequence_of(name, NEW_SUFFIX) is not None:
             files.remove(path)
         elif sequence_of(name, SPARE_SUFFIX) is not None:
-            if _size(files, path) == segment_bytes:
+            if size_of(files, path) == segment_bytes:
                 spares.append(name)
             else:
                 files.remove(path)

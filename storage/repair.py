@@ -68,31 +68,20 @@ class Repair:
     backup: str | None = None
 
 
-def plan_repair(files: Files, folder: str, reached: Reached) -> Repair:
-    """What `repair_log` would do with the log in `folder`. Changes nothing.
-
-    Raises: CorruptRecord as `repair_log`; OSError, StorageFailed.
-    """
-    found = salvage(files, folder, reached)
-    try:
-        return _report(found, None)
-    finally:
-        _close(found)
-
-
-def repair_log(files: Files, folder: str, random: Random, reached: Reached) -> Repair:
+def repair_log(
+    files: Files, folder: str, random: Random, reached: Reached, *, dry_run: bool = False
+) -> Repair:
     """Repair the log in `folder`, whose lock the caller holds. A log that is whole is not changed.
 
-    Needs room for a copy of the log and for what is kept of it.
+    Needs room for a copy of the log and for what is kept of it. A `dry_run` only says what it would do.
 
     Raises:
         CorruptRecord: Something in it is whole, but from another version; nothing was changed.
         StorageFailed: More than 4 GiB would be kept; nothing was changed.
         OSError: The disk failed. The log is the damaged or the repaired one.
     """
-    found = salvage(files, folder, reached)
-    try:
-        if not found.damages:
+    with closing(salvage(files, folder, reached)) as found:
+        if dry_run or not found.damages:
             return _report(found, None)
         sequence = max(found.sequences[-1], reached.sequence) + 1
         if sequence >= 1 << 63:
@@ -106,8 +95,6 @@ def repair_log(files: Files, folder: str, random: Random, reached: Reached) -> R
             _write_segment(file, SegmentHeader(sequence, sequence, random_nonce(random), 0, 0), found)
         files.rename(making, f"{folder}/{segment_name(sequence)}")
         files.sync_folder(folder)
-    finally:
-        _close(found)
     for old in found.sequences:
         files.remove(f"{folder}/{segment_name(old)}")
     files.sync_folder(folder)
@@ -117,11 +104,6 @@ def repair_log(files: Files, folder: str, random: Random, reached: Reached) -> R
 def _report(found: Salvage, backup: str | None) -> Repair:
     damages, damaged = tuple(found.damages), tuple(found.damaged)
     return Repair(damages, tuple(sorted(found.whole)), damaged, backup)
-
-
-def _close(found: Salvage) -> None:
-    found.prefix.shelf.close()
-    found.suffix.shelf.close()
 
 
 # --- the backup ------------------------------------------------------------------------------

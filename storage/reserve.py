@@ -17,7 +17,7 @@ from typing import Final
 
 from multiraft.errors import NO_ROOM
 from multiraft.interfaces import Files
-from multiraft.storage.files import storage_error
+from multiraft.storage.files import size_of, storage_error
 
 NAME: Final = "reserve"
 DISK_SHARE: Final = 8
@@ -56,7 +56,8 @@ class Reserve:
         self.held = files.exists(self._path)
         if self.held and free < self.low:
             self.release()
-        elif self.held and self._is_short():
+        elif self.held and size_of(files, self._path) < self.size:
+            # Its size was lost in a power cut, or segments had another one.
             self.held = False
             self.make()
 
@@ -107,11 +108,6 @@ class Reserve:
                 return False
             self.held, self.given = True, False
             return True
-
-    def _is_short(self) -> bool:
-        """Its size was lost in a power cut, or segments had another one."""
-        with closing(self._files.open(self._path)) as file:
-            return file.size() < self.size
 
     def _remove(self) -> None:
         try:

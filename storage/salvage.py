@@ -57,7 +57,7 @@ from multiraft.storage.group import StoredGroup
 from multiraft.storage.reached import Reached
 from multiraft.storage.recovery import needed, segments_in
 from multiraft.storage.replay import Replay, records_of
-from multiraft.storage.segment import Batch, Scan, Segment, claims, headers_from, segment_name
+from multiraft.storage.segment import Batch, Scan, Segment, claims, headers_from, next_batch, segment_name
 from multiraft.storage.shelf import Shelf
 
 _ENDS: Final = frozenset({ENTRIES, SNAPSHOT, CREATE})
@@ -170,6 +170,10 @@ class Salvage:
         """What is kept of a damaged group; None: its name."""
         log = self.prefix.groups.get(group)
         return log if log is not None and not log.missing() else None
+
+    def close(self) -> None:
+        self.prefix.shelf.close()
+        self.suffix.shelf.close()
 
 
 def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
@@ -299,7 +303,7 @@ class _Reader:
                 if end.chain != successor.previous_chain:
                     yield Damage(name, end.offset, 0, "the next segment does not continue it")
                 return
-            again = _next(file, header, end.offset + 1, stop)
+            again = next_batch(file, header, end.offset + 1, stop)
             if successor is None:
                 found = claims(file, header, end.offset)
                 if found.durable <= end.offset:
@@ -317,16 +321,6 @@ class _Reader:
             if again is None:
                 return
             scan = Scan(file, header, stop, begin=again[0], chain=again[1])
-
-
-def _next(file: File, header: SegmentHeader, offset: int, stop: int) -> tuple[int, int] | None:
-    """The next batch header with records from `offset` on, and the chain value it continues."""
-    for at, found in headers_from(file, header, offset):
-        if at >= stop:
-            return None
-        if found.length:
-            return at, found.previous
-    return None
 
 
 def _entries_in(file: File, header: SegmentHeader, offset: int, until: int) -> tuple[Seen, ...]:

@@ -192,3 +192,13 @@ def headers_from(file: File, header: SegmentHeader, offset: int) -> Iterator[tup
                 yield offset + at, found
             at = window.find(mark, at + 1)
         offset += _WINDOW_BYTES
+
+
+def next_batch(file: File, header: SegmentHeader, offset: int, stop: int | None) -> tuple[int, int] | None:
+    """The next batch header with records from `offset` on, and the chain value it continues."""
+    for at, found in headers_from(file, header, offset):
+        if stop is not None and at >= stop:
+            return None
+        if found.length:
+            return at, found.previous
+    return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import PurePath
 from typing import Final
 
@@ -21,10 +21,10 @@ from multiraft.storage.files import storage_error
 from multiraft.storage.format import BATCH_HEADER_BYTES, SegmentHeader
 from multiraft.storage.pace import Pace
 from multiraft.storage.reached import EndFile, LostEnd, Reached, read_reached
-from multiraft.storage.recovery import Progress, Recovered, RecoveryReport, recover
-from multiraft.storage.repair import Repair, plan_repair, repair_log
+from multiraft.storage.recovery import Recovered, RecoveryReport, recover
+from multiraft.storage.repair import Repair, repair_log
 from multiraft.storage.reserve import Reserve
-from multiraft.storage.segment import Segment, segment_name
+from multiraft.storage.segment import Segment
 from multiraft.storage.shelf import Shelf
 from multiraft.storage.wal import Wal, random_nonce
 from multiraft.storage.writer import Deliver, ThreadWriter, WriterFactory
@@ -191,7 +191,6 @@ def open_store(
     recovery: RecoveryMode = RecoveryMode.TORN_TAIL,
     reached: tuple[int, int] = (0, 0),
     before_first: Callable[[], None] | None = None,
-    progress: Progress | None = None,
 ) -> Store:
     """Open the log in `data_dir`, made if missing, and recover what it holds. Blocks.
 
@@ -213,7 +212,6 @@ def open_store(
         reached: A segment and a byte in it that the log is known to have reached, by `Store.end` of an
             earlier run. One that ends before that is refused. Default: nothing is known.
         before_first: Called when there is no log, before one is made.
-        progress: Called with bytes read and bytes in all while the log is read.
 
     Raises: DataDirInUse, CorruptRecord (nothing was changed), StorageFailed, StorageFull.
     """
@@ -228,7 +226,7 @@ def open_store(
             reserve = Reserve(files, data_dir, segment_bytes)
             segment_bytes, total_bytes = reserve.fit(segment_bytes, total_bytes)
             known = read_reached(files, data_dir).or_later(Reached(*reached))
-            found = read_log(files, data_dir, cache_bytes, segment_bytes, recovery, known, random, progress)
+            found = read_log(files, data_dir, cache_bytes, segment_bytes, recovery, known, random)
             shelf, groups, recovered, repaired = found
             if recovered.report.segments == 0:
                 known = Reached()
@@ -268,14 +266,13 @@ def read_log(
     recovery: RecoveryMode,
     reached: Reached,
     random: Random,
-    progress: Progress | None,
 ) -> tuple[Shelf, Groups, Recovered, Repair | None]:
     """What the log holds; and what was done to it first, if it was damaged and is to be salvaged."""
     folder = wal_folder(data_dir)
     shelf, groups = Shelf(files, folder, EntryCache(cache_bytes)), Groups()
     strict = recovery is RecoveryMode.STRICT
     try:
-        found = recover(files, shelf, groups, segment_bytes, progress, strict=strict, reached=reached)
+        found = recover(files, shelf, groups, segment_bytes, strict=strict, reached=reached)
     except (CorruptRecord, LostEnd):
         if recovery is not RecoveryMode.SALVAGE:
             raise
@@ -283,7 +280,7 @@ def read_log(
         return shelf, groups, found, None
     repaired = repair_log(files, folder, random, reached)
     shelf, groups = Shelf(files, folder, EntryCache(cache_bytes)), Groups()
-    return shelf, groups, recover(files, shelf, groups, segment_bytes, progress, reached=reached), repaired
+    return shelf, groups, recover(files, shelf, groups, segment_bytes, reached=reached), repaired
 
 
 def repair_store(files: Files, data_dir: str, random: Random, *, dry_run: bool = False) -> Repair:
@@ -295,9 +292,7 @@ def repair_store(files: Files, data_dir: str, random: Random, *, dry_run: bool =
         unlock = files.lock(f"{data_dir}/lock")
         try:
             reached = read_reached(files, data_dir)
-            if dry_run:
-                return plan_repair(files, wal_folder(data_dir), reached)
-            return repair_log(files, wal_folder(data_dir), random, reached)
+            return repair_log(files, wal_folder(data_dir), random, reached, dry_run=dry_run)
         finally:
             unlock()
     except OSError as error:
@@ -355,9 +350,6 @@ def _start(
 def _cut(files: Files, shelf: Shelf, segment: Segment, size: int) -> None:
     """Give back what the segment will never use. Not synced: if it is lost, only room is."""
     if size < segment.capacity:
-        file = files.open(f"{shelf.folder}/{segment_name(segment.sequence)}")
-        try:
+        with closing(files.open(f"{shelf.folder}/{segment.name}")) as file:
             file.truncate(size)
-        finally:
-            file.close()
         segment.capacity = size

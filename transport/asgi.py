@@ -226,7 +226,7 @@ class HttpServer:
         except* Exception as errors:
             error = bare(errors)
             # Once this closes, hypercorn refuses what is asked, and then looks for it when its body comes.
-            if not (self._context.terminated.is_set() and isinstance(error, KeyError)):
+            if not (self._context.terminated.is_set() and type(error) is KeyError):
                 logger.info("connection ended by an error", error=f"{type(error).__name__}: {error}")
         finally:
             await trio.aclose_forcefully(raw)

@@ -72,9 +72,7 @@ def extract(release, folder):
 
 def read_logs(files, folder):
     """Each group's log, with all its runs."""
-    shelf, groups, *_ = read_log(
-        files, folder, 0, 1 << 16, RecoveryMode.STRICT, Reached(), random.randrange, None
-    )
+    shelf, groups, *_ = read_log(files, folder, 0, 1 << 16, RecoveryMode.STRICT, Reached(), random.randrange)
     with closing(shelf):
         return {
             id_: (log, log.runs(log.first_index(), log.last_index(), 1 << 30) if log.bytes_after(0) else [])

@@ -34,15 +34,14 @@ from multiraft.messages import (
 from multiraft.remote.frames import Frames
 from multiraft.remote.wire import decode_request
 from multiraft.storage import format as wal_format
-from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.reached import Reached
-from multiraft.storage.repair import plan_repair
+from multiraft.storage.repair import repair_log
 from multiraft.storage.segment import segment_name
 from multiraft.storage.snapshot_format import SnapshotHead, SnapshotReader, SnapshotWriter
 from multiraft.transport import handshake, http2, wire
 from multiraft.transport.row_format import APPEND_ACKS, APPENDS, POSITION_MAX
-from tests.storage.helpers import DATA, WAL, reopen
+from tests.storage.helpers import DATA, WAL, reopen, verify_log
 
 POINT = Snapshot(1, 1, ConfState((1, 2, 3)), b"meta")
 RUN = Run.of([b"one", b"two"], first=2, term=1)
@@ -201,7 +200,7 @@ def wal(data):
     files.open(f"{WAL}/{segment_name(1)}", create=True).write(0, segment.pack() + header + body + data)
     problems = verify_log(files, DATA)
     with suppress(CorruptRecord):
-        plan_repair(files, WAL, Reached())
+        repair_log(files, WAL, lambda _: 0, Reached(), dry_run=True)
     try:
         with closing(reopen(files)) as store:
             for log in store.groups().values():

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from multiraft.raft.core import RaftRole
-from multiraft.testing.simulator.disk import fails_at
 from multiraft.testing.simulator.world import between
 from tests.sim.clock_steps import ClockSteps
 from tests.sim.copies import Copies
@@ -324,3 +324,17 @@ class Faults:
             group = host.scheduler.groups.get(group_id)
             if group is not None and group.failed is None:
                 group.host.want_snapshot(group, None)
+
+
+def fails_at(number: int) -> Callable[[str, str], OSError | None]:
+    """A fault that fails the `number`-th write or sync from now, once."""
+    left = number
+
+    def fault(operation: str, _: str) -> OSError | None:
+        nonlocal left
+        if operation not in ("write", "sync"):
+            return None
+        left -= 1
+        return OSError(errno.EIO, "the disk failed") if left == 0 else None
+
+    return fault

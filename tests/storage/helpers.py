@@ -12,6 +12,7 @@ from multiraft.errors import StorageFailed
 from multiraft.interfaces import Files, GroupLog, WriteBatch
 from multiraft.messages import ConfState, EntryKind, HardState, Run, Snapshot
 from multiraft.storage.files import storage_error
+from multiraft.storage.inspect import Problem, inspect_log
 from multiraft.storage.store import Store, open_store
 from multiraft.storage.writer import InlineWriter, Work, WriterFactory
 
@@ -253,3 +254,8 @@ class Workload:
         lower = self.random.randint(max(known.base[0], durable.base[0]), index)
         batch.compact(group, snapshot, lower)
         known.compact(snapshot, lower)
+
+
+def verify_log(files: Files, data_dir: str) -> list[Problem]:
+    """All problems of the log in `data_dir`; none: it opens with everything that was acknowledged."""
+    return [found for found in inspect_log(files, data_dir) if isinstance(found, Problem)]

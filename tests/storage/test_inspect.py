@@ -6,9 +6,21 @@ import pytest
 
 from multiraft.errors import CorruptRecord
 from multiraft.messages import HardState
-from multiraft.storage.inspect import Item, Problem, inspect_log, verify_log
+from multiraft.storage.inspect import Item, Problem, inspect_log
 from multiraft.storage.memory import MemoryFiles
-from tests.storage.helpers import DATA, WAL, Workload, created, ignore, observed, point, reopen, run_of, write
+from tests.storage.helpers import (
+    DATA,
+    WAL,
+    Workload,
+    created,
+    ignore,
+    observed,
+    point,
+    reopen,
+    run_of,
+    verify_log,
+    write,
+)
 
 
 def worked(seed: int, batches: int) -> MemoryFiles:

@@ -10,13 +10,12 @@ from multiraft.errors import StorageFailed
 from multiraft.messages import HardState
 from multiraft.storage import reached
 from multiraft.storage.files import OsFiles
-from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.store import open_store, repair_store
 from multiraft.storage.writer import InlineWriter
 from multiraft.testing.simulator.disk import run_into_death
 from multiraft.types import RecoveryMode
-from tests.storage.helpers import DATA, SEGMENT, WAL, no_failure, point, reopen, run_of, write
+from tests.storage.helpers import DATA, SEGMENT, WAL, no_failure, point, reopen, run_of, verify_log, write
 
 END = f"{DATA}/log-end"
 

@@ -317,12 +317,3 @@ def test_a_second_open_is_refused_and_leaves_the_first_alone() -> None:
     created(store)
     store.close()
     assert 1 in reopen(files).groups()
-
-
-def test_progress_reaches_the_whole() -> None:
-    files, _, _ = written(80, close=True)
-    seen: list[tuple[int, int]] = []
-    reopen(files, progress=lambda done, total: seen.append((done, total)))
-    assert len(seen) > 3
-    assert seen == sorted(seen)
-    assert seen[-1][0] == seen[-1][1] > 0

@@ -11,7 +11,6 @@ import pytest
 from multiraft.errors import CorruptRecord, DataDirInUse, StorageFailed
 from multiraft.interfaces import UNKNOWN_GROUPS
 from multiraft.messages import HardState
-from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.reached import LostEnd, Reached
 from multiraft.storage.repair import BACKUP_PREFIX, Repair
@@ -33,6 +32,7 @@ from tests.storage.helpers import (
     point,
     reopen,
     run_of,
+    verify_log,
     write,
 )
 from tests.tiers import variants

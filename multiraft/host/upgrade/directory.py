@@ -147,7 +147,7 @@ class _Staging:
             )
         files.make_folder(wal_folder(self._dir))
         shelf, groups, _, repaired = read_log(
-            files, self._dir, 0, config.segment_bytes, config.recovery, Reached(), secrets.randbelow, None
+            files, self._dir, 0, config.segment_bytes, config.recovery, Reached(), secrets.randbelow
         )
         with closing(shelf):
             if repaired is not None:

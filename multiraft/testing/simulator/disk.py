@@ -43,20 +43,6 @@ def dies_after(operations: int) -> Callable[[str, str], OSError | None]:
     return fault
 
 
-def fails_at(number: int) -> Callable[[str, str], OSError | None]:
-    """A fault that fails the `number`-th write or sync from now, once."""
-    left = number
-
-    def fault(operation: str, _: str) -> OSError | None:
-        nonlocal left
-        if operation not in ("write", "sync"):
-            return None
-        left -= 1
-        return OSError(errno.EIO, "the disk failed") if left == 0 else None
-
-    return fault
-
-
 def run_into_death(files: MemoryFiles, job: Callable[[], object], operations: int) -> None:
     """Do what of `job` comes before the power fails."""
     files.fault = dies_after(operations)

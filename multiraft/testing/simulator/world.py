@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable
 
 from multiraft.groups.guard import Abort
-from multiraft.interfaces import Random
 
 LINES_KEPT = 300
 """Trace lines that a failure is reported with, at most."""
@@ -94,7 +93,3 @@ def keep_everything(n: int) -> int:
 
 def between(source: random.Random, low: float, high: float) -> float:
     return low + (high - low) * source.random()
-
-
-def drawn(source: random.Random) -> Random:
-    return source.randrange
