@@ -492,7 +492,7 @@ def _copy(source: Path, file: Path, place: str) -> None:
     """Raises: HostRefused."""
     try:
         with source.open("rb") as reading:
-            system.write_file(file, reading)  # by a random name: another run may be copying the same group
+            system.write_file(file, reading, file.with_suffix(".part"))
     except OSError as error:
         reason = f"cannot copy {source} to {file}: {error.strerror}"
         raise HostRefused(f"{reason}; run this on the machine of {place}, as its user") from None

@@ -138,20 +138,42 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
 def write_file(path: Path, source: BinaryIO, part: Path | None = None) -> None:
     """Write a private file, which is on disk before it has its name.
 
-    `part` is its temporary name. The default is a random one, so that several processes may write at once.
+    `part` is its temporary name, so that the next attempt replaces what a killed one has left. Without it, or
+    while another process writes there, the name is a random one.
     """
-    part = part or Path(f"{path}.{os.urandom(4).hex()}.part")
-    try:
-        with open(part, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+    file = None if part is None else _claim(part)
+    if part is None or file is None:
+        part = Path(f"{path}.{os.urandom(4).hex()}.part")
+        file = _open_private(part)
+    with file:  # its lock must outlast the name, or another writer could empty or lose the file
+        try:
+            file.truncate(0)
             shutil.copyfileobj(source, file)
             file.flush()
             sync_all(file.fileno())
-        part.replace(path)
-    except BaseException:
-        with suppress(OSError):
-            part.unlink()
-        raise
+            part.replace(path)
+        except BaseException:
+            with suppress(OSError):
+                part.unlink()
+            raise
     sync_directory(path.parent)
+
+
+def _open_private(path: Path) -> BinaryIO:
+    return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
+
+
+def _claim(part: Path) -> BinaryIO | None:
+    """Open and lock it, unless another writer has it or has just renamed it."""
+    file = _open_private(part)
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        is_own = os.path.samestat(os.fstat(file.fileno()), part.stat())
+    except OSError as error:
+        is_own = not isinstance(error, (BlockingIOError, FileNotFoundError))  # a file system without locks
+    if not is_own:
+        file.close()
+    return file if is_own else None
 
 
 def make_directories(path: Path) -> None:

@@ -256,3 +256,12 @@ def test_two_runs_that_copy_the_same_group_at_once_leave_a_whole_file(tmp_path, 
     backup._copy(first, saved, "a")
     assert saved.read_bytes() == b"first"
     assert {*tmp_path.iterdir()} == {first, second, saved}
+
+
+def test_a_copy_replaces_what_a_killed_run_has_left(tmp_path):
+    source, saved = tmp_path / "source", tmp_path / "5.snap"
+    source.write_bytes(b"new")
+    (tmp_path / "5.part").write_bytes(b"the start of a longer one")
+    backup._copy(source, saved, "a")
+    assert saved.read_bytes() == b"new"
+    assert {*tmp_path.iterdir()} == {source, saved}

@@ -341,7 +341,7 @@ async def test_all_groups_without_a_majority_go_on_alone(
 
 @pytest.mark.slow
 async def test_all_groups_are_backed_up_and_restored(
-    capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """From a follower, which may not have heard of the last writes yet; onto a host that has none of them."""
     folder = tmp_path / "backup" / "monday"
@@ -372,9 +372,9 @@ async def test_all_groups_are_backed_up_and_restored(
         result = await run(capsys, c, "restore", folder, "--partial")
         assert result.status == 1
         assert result.out.startswith("1 of 2 groups restored\n  group 5: "), result.out
-        with monkeypatch.context() as patched:
-            patched.setattr(backup, "file_of", lambda _, group: tmp_path / "absent" / f"{group}.snap")
-            result = await run(capsys, b, "backup", tmp_path / "blocked")
+        for group in (5, 6):  # where the copies are to be written
+            (tmp_path / "blocked" / f"{group}.part").mkdir(parents=True)
+        result = await run(capsys, b, "backup", tmp_path / "blocked")
         assert (result.status, result.error) == (1, "")
         assert result.out.startswith("failed for 2 of 2 groups\n  group 5: "), result.out
         assert "no backup" in await fails(capsys, c, "restore", tmp_path, status=2)
