@@ -236,7 +236,7 @@ async def test_collections_are_copied_up_to_the_documented_size(tmp_path, monkey
         client.expire("set", 1000)
         limit = 2 * 12 * len(members)
         monkeypatch.setattr(effects, "BYTES_MAX", limit)
-        monkeypatch.setattr("multiraft.ranges.requests.request.check_size.__defaults__", (limit,))
+        monkeypatch.setattr("multiraft.ranges.model.calls.check_size.__defaults__", (limit,))
         client.rename("set", "a")
         assert (client.smembers("a"), client.exists("set"), client.ttl("a") > 0) == ({*members}, 0, True)
         assert client.pipeline().set("b", 1).rename("sorted", "b").zcard("b").execute()[-1] == 6000

@@ -120,6 +120,7 @@ class DirectoryFounding:
         self, addresses: set[str], *, wanted: bool = False
     ) -> Mapping[str, tuple[int, bytes | None]]:
         """The id of each host there that answers, and what it knows of the founders."""
+        self._host.check_open()
         return await ask_each(self._host, addresses - {self._host.address}, CALL, wanted, ANSWER_S)
 
     async def _asked(self, body: bytes) -> bytes:
