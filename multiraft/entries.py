@@ -10,6 +10,7 @@ from typing import Any, Generic, Self, TypeVar
 import attrs
 import trio
 
+from multiraft.moved import pickled_as_of
 from multiraft.types import Entry, GroupId, Index
 
 E = TypeVar("E", bound=Entry)
@@ -22,6 +23,9 @@ class RangeEntry(Entry):
 
     key: bytes
     group: GroupId
+
+
+pickled_as_of("multiraft.cluster.tailing", RangeEntry)
 
 
 class EntryReader(ABC, Generic[E]):

@@ -48,6 +48,12 @@ def gained_fields(kind: T) -> T:
     return kind
 
 
+def pickled_as_of(module: str, *kinds: type) -> None:
+    """Have pickles of classes that have moved name a module in which earlier releases find them too."""
+    for kind in kinds:
+        kind.__module__ = module
+
+
 class MovedModules:
     """An import finder and loader that gives the new module for the former name."""
 

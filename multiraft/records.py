@@ -88,4 +88,7 @@ class Decoder:
             for kind in self._kinds.get(method, ()):
                 if (record := kind.checked(array[1:] if method else array[:])) is not None:
                     return record
+            if method and method in self._kinds:
+                names = ", ".join(vars(self._kinds[method][0])["__match_args__"])
+                raise TypeError(f"{UNKNOWN_REQUEST}: {method!r} takes {names or 'none'}")
         raise TypeError(UNKNOWN_REQUEST)

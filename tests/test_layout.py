@@ -128,6 +128,7 @@ def test_imported_libraries_are_declared_and_declared_ones_are_imported():
         "cluster.site.Site",
         "ranges.remote.client.connect",
         "ranges.remote.server.serve_clients",
+        "ranges.database.Pipeline",
         "ranges.model.errors.Abort",
         "ranges.model.values.Refused",
         "ranges.reads.scans.Page",
@@ -139,3 +140,14 @@ def test_pickles_of_earlier_releases_find_what_has_moved(path):
     module, _, name = f"multiraft.{path}".rpartition(".")
     public = getattr(importlib.import_module(f"multiraft.{path.split('.')[0]}"), name)
     assert pickle.loads(f"c{module}\n{name}\n.".encode()) is public
+
+
+def test_pickles_of_what_has_moved_name_a_module_that_earlier_releases_have():
+    from multiraft import ranges
+    from multiraft.entries import RangeEntry
+
+    errors = [each for each in map(ranges.__getattr__, ranges.__all__) if isinstance(each, type)]
+    errors = [each for each in errors if issubclass(each, Exception)]
+    for kind in (*errors, ranges.Seen, ranges.Page, ranges.Refused, RangeEntry):
+        assert kind.__module__ in ("multiraft.ranges", "multiraft.errors", "multiraft.cluster.tailing")
+        assert pickle.loads(pickle.dumps(kind)) is kind

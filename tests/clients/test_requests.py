@@ -100,3 +100,8 @@ def test_each_request_keeps_its_array_its_key_and_its_kind(service, rows):
 def test_a_malformed_request_is_refused_before_it_runs(array):
     with pytest.raises(TypeError, match="unknown method, or an argument"):
         Service.decoder.decode(array)
+
+
+def test_the_refusal_names_the_arguments_of_a_known_method():
+    with pytest.raises(TypeError, match="'retain' takes start, end, seconds"):
+        Service.decoder.decode(["retain", "text", None, 1])
