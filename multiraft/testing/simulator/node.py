@@ -11,9 +11,10 @@ from unittest.mock import patch
 import trio
 
 from multiraft.cluster import Cluster, ClusterConfig, Node
-from multiraft.cluster.control import overseer
+from multiraft.cluster.control import local_planner, overseer
 from multiraft.errors import HostClosed
 from multiraft.groups.waiters import TaskWaiter
+from multiraft.host import health
 from multiraft.host import host as host_module
 from multiraft.host.calls import Calls
 from multiraft.host.folder import Leftovers
@@ -165,8 +166,10 @@ def without_real_resources() -> Iterator[None]:
     with (
         patch.object(host_module, "run_in_thread", in_simulated_thread),
         patch.multiple(
-            overseer, run_in_thread=in_simulated_thread, _no_room=lambda _: None, thread_time=lambda: 0.0
+            overseer, run_in_thread=in_simulated_thread, _no_room=lambda _: None, thread_time=float
         ),
+        patch.object(health, "thread_time", float),
+        patch.object(local_planner, "thread_time", float),
     ):
         yield
 
