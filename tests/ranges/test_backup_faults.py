@@ -10,8 +10,9 @@ import trio
 
 from multiraft import HostUnreachable, NoLeader, OutcomeUnknown
 from multiraft.ranges import Abort, BackupFailed, Conflict, IdempotencyError, function
-from multiraft.ranges.backup import chain, pages
+from multiraft.ranges.backup import pages
 from multiraft.ranges.backup.copy import write_backup
+from multiraft.ranges.state import stream
 from tests.ranges.hosts import FUNCTIONS, add, lease, push, reshape, until
 from tests.ranges.simulated_cluster import Fleet, Restored, intercept, outcome_of, simulated
 from tests.sim.database_backups import restored
@@ -92,7 +93,7 @@ async def change(db, random, key):
 @simulated
 async def test_each_link_of_a_chain_restores_all_state(fleet, tmp_path, monkeypatch, page_rows, block_rows):
     monkeypatch.setattr(pages, "PAGE_ROWS", page_rows)
-    monkeypatch.setattr(chain, "BLOCK_ROWS", block_rows)
+    monkeypatch.setattr(stream, "BLOCK_ROWS", block_rows)
     db = (await fleet.start(1, [b"g", b"p"], functions=ALL))[0].server
     random, base, repeats, issued = Random(page_rows), None, {}, {}
     steps = [("split", b"g\0"), ("merge", b"g"), None, ("split", b"\xff"), ("merge", b"p"), "clear"]
