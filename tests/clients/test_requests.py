@@ -2,7 +2,10 @@
 
 import pytest
 
+from multiraft.ranges.model import limits
 from multiraft.ranges.remote.server.service import Service
+from multiraft.ranges.state import rows
+from multiraft.remote import wire
 from multiraft.served.service import ClusterService
 from multiraft.values import copied
 
@@ -63,9 +66,9 @@ CLUSTER = [
 ]
 
 
-@pytest.mark.parametrize(("service", "rows"), [(Service, DATABASE), (ClusterService, CLUSTER)])
-def test_each_request_keeps_its_array_its_key_and_its_kind(service, rows):
-    for array, key, *kinds in rows:
+@pytest.mark.parametrize(("service", "table"), [(Service, DATABASE), (ClusterService, CLUSTER)])
+def test_each_request_keeps_its_array_its_key_and_its_kind(service, table):
+    for array, key, *kinds in table:
         request = service.decoder.decode(copied(array))
         assert request.encode() == array
         assert request.routing_key() == key, array
@@ -105,3 +108,9 @@ def test_a_malformed_request_is_refused_before_it_runs(array):
 def test_the_refusal_names_the_arguments_of_a_known_method():
     with pytest.raises(TypeError, match="'retain' takes start, end, seconds"):
         Service.decoder.decode(["retain", "text", None, 1])
+
+
+def test_limits_that_a_client_has_for_itself_agree_with_those_of_a_host():
+    """A client must not import the modules from which they follow."""
+    assert wire.BODY_BYTES_MAX == limits.BYTES_MAX + (2 << 20)
+    assert limits.CURSORS == rows.SUMS
