@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -330,3 +331,34 @@ def test_settings_beyond_64_bits_work():
     host.settle()
     host.tick(3)
     assert (answer.told, answer.error, waiting.awake) == (True, None, False)
+
+
+@pytest.mark.parametrize("source", ["another group", "forwarded"])
+def test_proposals_wait_for_one_sync_though_other_hosts_keep_the_log_behind(source):
+    host = BenchHost()
+    led, followed = host.create(7, hosts=3), host.create(8, hosts=3)
+    host.elect(led)
+    host.hear(followed, 2, MessageType.HEARTBEAT, term=2)
+    host.settle()
+    numbers = itertools.count(1)
+
+    def write():
+        run, log = Run.of([b"other"], origin=2, sequence=next(numbers)), followed.raft.log
+        if source == "forwarded":
+            host.hear(led, 2, MessageType.PROP, term=led.raft.term, runs=[run])
+        else:
+            place = {"index": log.last_index, "log_term": log.last_term}
+            host.hear(followed, 2, MessageType.APP, term=2, runs=[run.placed(log.last_index + 1, 2)], **place)
+        host.passes()
+
+    for _ in range(4):
+        write()
+    for _ in range(2):
+        host.propose(led, b"own")
+        write()
+        assert led.proposals.queued
+        later, host.writer.jobs = host.writer.jobs[1:], host.writer.jobs[:1]
+        host.writer.sync()
+        host.writer.jobs = later
+        write()
+        assert not led.proposals.queued
