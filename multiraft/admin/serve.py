@@ -28,6 +28,9 @@ CONNECTIONS_MAX: Final = 4096
 PROBE_CONNECTIONS_MAX: Final = 32
 DRAIN_S: Final = 5.0
 """How long closing waits for requests that are under way."""
+SEND_AWAY_S: Final = 9.0
+"""Before that, for clients whose requests cannot be repeated."""
+POLL_S: Final = 0.05
 PROTOCOLS: Final = ("h2", "http/1.1")
 
 log = get_logger("multiraft.admin")
@@ -164,6 +167,9 @@ async def serving(
         door.server.stop_listening()
         if door.probes is not None:
             door.probes.stop_listening()
+        with trio.move_on_after(SEND_AWAY_S):
+            while app.send_away() and door.server.connections:  # noqa: ASYNC110 - once in a host's life
+                await trio.sleep(POLL_S)
         with trio.move_on_after(DRAIN_S):
             await door.server.let_go()
             await app.finish()

@@ -23,6 +23,9 @@ BATCH_BYTES: Final = 1 << 16
 HEAD_BYTES: Final = 32
 """A message is at most this much longer than its only body."""
 
+NOT_READ: Final = 4000
+"""A host's close code. The reason is the id of the last request that it has read, and no later one runs."""
+
 _QUIET: Final = logging.Logger("multiraft.frames", logging.ERROR)
 """With an application's DEBUG level, the library would log keys and values."""
 
@@ -33,6 +36,7 @@ class Frames:
     Attributes:
         ended: Why nothing more can be sent or received. `take` may still return a close frame.
         has_control: `take` has a pong or a close frame to return.
+        last_read: The id that came with the close code `NOT_READ`.
     """
 
     def __init__(self, *, is_client: bool, body_bytes_max: int) -> None:
@@ -43,6 +47,7 @@ class Frames:
         self._batch_bytes = 0
         self.ended: str | None = None
         self.has_control = False
+        self.last_read: int | None = None
 
     def receive(self, data: bytes) -> list[tuple[int, bytes]]:
         """Return the ids and bodies that `data` completes."""
@@ -65,6 +70,9 @@ class Frames:
                 self.close(f"a message must have up to {BODIES_MAX} ids and bodies", CloseCode.INVALID_DATA)
                 break
         if protocol.state is not State.OPEN:
+            if (close := protocol.close_rcvd) and close.code == NOT_READ and close.reason.isdecimal():
+                self.last_read = int(close.reason)
+                self.ended = "the host is stopping, or the connection was idle"
             self.ended = self.ended or str(protocol.close_rcvd or protocol.parser_exc)
         self.has_control = bool(protocol.writes)
         return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ import trio
 from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.errors import HostUnreachable, MultiraftError
+from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
 from multiraft.records import Decoder
 from multiraft.remote import wire
 from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping
@@ -33,6 +33,7 @@ Sessions = set[Any]
 class BaseService(ABC):
     decoder: Decoder
     """Of its own requests, and those that are `COMMON`."""
+    _is_closing = _was_ready = False
 
     def __init__(
         self,
@@ -47,6 +48,8 @@ class BaseService(ABC):
         self._decoding, self._polls = trio.CapacityLimiter(1), set[trio.CancelScope]()
 
     def refusal(self) -> Exception | None:
+        if self._is_closing:
+            return HostClosed("the host is stopping")
         reason = self._not_ready()
         return None if reason is None else HostUnreachable(f"the host is not ready: {reason}")
 
@@ -72,9 +75,11 @@ class BaseService(ABC):
         return not await self._host.not_ready()
 
     async def _hello(self) -> Hello:
-        is_ready = False
-        with trio.move_on_after(STARTING_S), suppress(MultiraftError):
-            is_ready = await self._is_ready()
+        with trio.move_on_after(STARTING_S):  # a busy host may need longer, and then repeats its last answer
+            try:
+                self._was_ready = await self._is_ready()
+            except MultiraftError:
+                self._was_ready = False
         return {
             "cluster": self._node.identity(),
             "host": self._host.address,
@@ -82,7 +87,7 @@ class BaseService(ABC):
             "now_ms": self._host.now_ms(),
             "request_bytes": self.request_bytes,
             "current": True,
-            "ready": is_ready,
+            "ready": self._was_ready,
             "trouble": self._node.unhealthy() or self._host.disk_full,
         }
 

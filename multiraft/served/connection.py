@@ -17,7 +17,7 @@ from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
 from multiraft.remote import wire
-from multiraft.remote.frames import BATCH_BYTES, Frames
+from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
 from multiraft.remote.messages import AskForHints, Cancel, Message
 from multiraft.runtime.poller import Standby
 from multiraft.served.base import BaseService, Sessions
@@ -31,6 +31,8 @@ STALL_S: Final = 60
 """How long a client may take to send one message, or to read on."""
 PING_S: Final = 5
 """Without a new request, while others are in flight. With an open transaction, it is every second."""
+LINGER_S: Final = 1.0
+"""For the client to close first. Otherwise its next request resets the connection, which can lose replies."""
 BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -277,7 +279,7 @@ class Connection:
     def _write_now(self) -> bool:
         """Returns whether the writer's task has something to do."""
         if self._is_closing and not self._requests:
-            self._frames.close("the host is stopping, or the connection was idle")
+            self._frames.close(str(self._last_id), NOT_READ)
         data = self._unsent + self._frames.take()
         if 0 < len(data) <= LARGE_BYTES and self._socket is not None:  # `_drain` does not copy the rest
             with suppress(BlockingIOError):
@@ -296,6 +298,8 @@ class Connection:
                     await self._drain()
                 else:
                     break
+            if self._is_closing:
+                await trio.sleep(LINGER_S)
         self._scope.cancel()
 
     async def _drain(self) -> None:

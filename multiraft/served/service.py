@@ -22,6 +22,7 @@ from multiraft.logs import get_logger
 from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
 from multiraft.remote.driver import Job
+from multiraft.remote.link import QUIET_S
 from multiraft.remote.messages import Greet, Message, Ping
 from multiraft.served.base import CLIENT, COMMON, WAIT_BYTES, BaseService
 from multiraft.served.connection import TASK_BYTES
@@ -29,6 +30,8 @@ from multiraft.served.hints import Guide
 from multiraft.served.routes import add_routes, refuse_other_clusters
 
 LOGGED_KEY_BYTES: Final = 200
+LAST_CALL_S: Final = QUIET_S + 0.25
+"""For so long after a reply, a client's next proposal may arrive without a ping before it."""
 
 log = get_logger("multiraft")
 
@@ -49,6 +52,7 @@ async def serving_cluster(
         service = ClusterService(node, guide, node.not_ready, app.memory, limit)
         add_routes(app, wire.CLUSTER_PATH, service, refusal)
         refuse_other_clusters(app, node.identity, dict)
+        app.send_away = service.send_away
         try:
             yield
         finally:
@@ -57,8 +61,19 @@ async def serving_cluster(
 
 class ClusterService(BaseService):
     decoder = Decoder(*COMMON, *requests.REQUESTS)
+    _running, _answered_at = 0, -inf
+
+    def send_away(self) -> bool:
+        """Refuse further requests. Returns whether closing a connection could still leave one in doubt.
+
+        A POST has no close code, and clients of earlier releases ignore that of a WebSocket.
+        """
+        self._is_closing = True
+        self.end_polls()
+        return self._running > 0 or trio.current_time() < self._answered_at + LAST_CALL_S
 
     async def run(self, request: Message, _owned: object = None, /) -> Any:
+        self._running += 1
         try:
             return await self._run(request)
         except TypeError:
@@ -70,6 +85,8 @@ class ClusterService(BaseService):
             raise
         except Exception as error:  # of `query` or `check_proposal`, as it would come from another host
             raise MultiraftError(f"{type(error).__name__}: {error}") from None
+        finally:
+            self._running, self._answered_at = self._running - 1, trio.current_time()
 
     async def _run(self, request: Message) -> Any:
         cluster = self._node.cluster
