@@ -89,7 +89,8 @@ class Client:
         http_token: The hosts' `kv.http_token`. Default: none.
         http_token_file: A file that contains the token, instead of `http_token`. Default: none.
         patience_s: How long a call keeps retrying. Default: 10 s.
-        attempt_s: How long one host may take for one request. Default: 5 s.
+        attempt_s: How long one host may take for one request. A write that cannot be retried waits on, while
+            new calls go to the next host. Default: 5 s.
         retry_writes: Give each `put`, `delete` and `batch` an idempotency key, and retry it after an
             unknown outcome. Default: yes.
 
@@ -126,6 +127,8 @@ class Client:
         self._retry_writes = retry_writes
         self._deduplicates = False
         """The cluster has accepted an idempotency key, so none of its hosts ignores one."""
+        self._waiting: dict[object, tuple[str, float]] = {}
+        """The host of each attempt that cannot be repeated, and when it is overdue. Oldest first."""
         self._stamps = Stamps()
         self._clock_offset_us: int | None = None
         """Known once a host has said that the cluster takes stamps."""
@@ -356,14 +359,19 @@ class Client:
         failover, failures, reason, asked = self._failover, 0, "no host answered", False
         writes, unknown = once is not None or not repeatable, False
         unreached: dict[str, str] = {}  # kept apart, so that they do not hide the reason that a host gave
+        if not repeatable:
+            request["timeout"] = httpx.Timeout(self._attempt_s, read=None, write=None)
         with anyio.move_on_after(self._patience_s), closing(self._attempts(conditional)) as attempts:
             while True:
-                host, asked_at = failover.hosts[0], time.monotonic()
+                self._leave_overdue(asked_at := time.monotonic())
+                host = failover.hosts[0]
                 try:
                     if failover.take_lookup(host):
                         host = await self._look_up(host, is_needed=host in unreached)
                     asked = True
                     unreached.pop(host, None)
+                    if not repeatable:
+                        self._waiting[attempts] = host, asked_at + self._attempt_s
                     return await self._try(host, method, path, once, next(attempts), request)
                 except _NotConnected as error:
                     failover.failed(host)
@@ -383,11 +391,17 @@ class Client:
                 except anyio.get_cancelled_exc_class():
                     failover.abandoned(host, asked_at, time.monotonic())
                     raise
+                finally:
+                    self._waiting.pop(attempts, None)
                 await anyio.sleep(failover.pause_s(failures := failures + 1))
         reason = "; ".join([reason, *unreached.values()])
         if unknown or (asked and writes):
             raise OutcomeUnknown(f"no outcome within {self._patience_s:g} s: {reason}")
         raise NoLeader(f"not done within {self._patience_s:g} s: {reason}")
+
+    def _leave_overdue(self, now: float) -> None:
+        while self._waiting and self._waiting[oldest := next(iter(self._waiting))][1] <= now:
+            self._failover.failed(self._waiting.pop(oldest)[0])
 
     async def _look_up(self, host: str, *, is_needed: bool) -> str:
         """The address to ask. Unless `is_needed`, a known one is used if the resolver is slow."""

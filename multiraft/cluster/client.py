@@ -96,7 +96,7 @@ class ClusterClient:
         """Apply `data` in the range that owns `key`, and return the result of its `apply`.
 
         With an `idempotency_key`, a proposal whose reply is lost is sent again, and applied once. Without
-        one, that raises `OutcomeUnknown`.
+        one, that raises `OutcomeUnknown`: when its connection breaks, or after `timeout_s` of silence.
         """
         check_bytes(key)
         check_bytes(data, "a proposal")
@@ -158,15 +158,16 @@ class ClusterClient:
 
     async def _send_once(self, message: Message) -> Any:
         """Try again only while no host can have applied it."""
-        retry = Retry(hosts := self._hosts())
+        retry = Retry(hosts := self._hosts(), is_repeatable=False)
         while True:
             link, is_sent = hosts.link_for(message, retry), False
             try:
                 # A client may notice only when it sends that an idle connection was closed.
                 if time.monotonic() > self._answered_at.get(link, -inf) + QUIET_S:
                     await link.call(Request(Ping(), CALLS, retry.attempt_s))
+                    self._answered_at[link] = time.monotonic()
                 is_sent = True
-                result = await link.call(Request(message, CALLS, retry.attempt_s))
+                result = await link.call(Request(message, CALLS, retry.attempt_s, retry.wait_s))
             except Failed as failure:
                 if is_sent and failure.is_unknown:
                     error = failure.error

@@ -74,6 +74,8 @@ STALLED_LOOKS: Final = 3
 SILENT_S: Final = 1.0
 """It also is once the other host has been silent for so long, and said nothing of the call: its groups have
 other leaders by then, and what waits behind the call could go there."""
+PATIENT_LOOKS: Final = 60
+"""A call that cannot be repeated is given up for none of these reasons before it is so many looks old."""
 FULL_PAUSE_S: Final = 0.01
 
 Handler = Callable[[bytes], Awaitable[bytes]]
@@ -96,7 +98,17 @@ class Links(Protocol):
 class _Call:
     """A call that leaves this host, and who waits for its answer."""
 
-    __slots__ = ("_calls", "_waiter", "address", "age_looks", "load", "looks", "number", "share")
+    __slots__ = (
+        "_calls",
+        "_waiter",
+        "address",
+        "age_looks",
+        "is_patient",
+        "load",
+        "looks",
+        "number",
+        "share",
+    )
 
     def __init__(self, calls: Calls, address: str, number: int, waiter: Waiter, share: Hashable) -> None:
         self.share = share
@@ -107,6 +119,7 @@ class _Call:
         self.address = address
         self.number = number
         self.age_looks = 0
+        self.is_patient = False
         self.looks = 0
         """Looks since the other host last said that it works on the call."""
 
@@ -184,7 +197,7 @@ class Calls:
         if owner is not None:
             self._owners[name] = owner
 
-    async def call(self, address: str, name: str, body: bytes) -> bytes:
+    async def call(self, address: str, name: str, body: bytes, is_patient: bool = False) -> bytes:
         if type(address) is not str or not self._questions.met(address):  # else it was looked at before
             address = dialable(address, "address")
         _checked_name(name)
@@ -203,7 +216,7 @@ class Calls:
             if load is not None:
                 self._windows.give_back(*load)
             raise
-        call.load = load
+        call.load, call.is_patient = load, is_patient
         try:
             self._scheduler.check_call()
             if address == self.own.address:
@@ -319,9 +332,12 @@ class Calls:
                 if call.age_looks > WINDOW_LOOKS:
                     self._unload(call)
                 is_silent = min(call.looks * LOOK_S, self._questions.silent_s(call.address)) > SILENT_S
-                if call.looks > MUTE_LOOKS:
+                if MUTE_LOOKS < call.looks <= LOOKS_MAX:
                     self._mute.add(call.address)
-                if call.looks > LOOKS_MAX or is_silent:
+                if call.is_patient and call.age_looks <= PATIENT_LOOKS:
+                    if call.looks <= LOOKS_MAX or not call.looks % LOOKS_MAX:  # they pile up at a busy host
+                        self._frames.add(call.address, LOOK, cbor2.dumps([number]), _said_again)
+                elif call.looks > LOOKS_MAX or is_silent:
                     silent = OutcomeUnknown(
                         f"the host at {call.address} stopped responding to a call: it is busy, or cannot "
                         f"reach this host at {self.own.address}"

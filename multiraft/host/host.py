@@ -950,7 +950,7 @@ class Host(RecoveryCalls):
         """
         await leave(self._scheduler, self._calls.farewell, self.config.drain_s)
 
-    async def call(self, address: str, name: str, body: bytes) -> bytes:
+    async def call(self, address: str, name: str, body: bytes, *, _is_patient: bool = False) -> bytes:
         """Call the handler `name` on the host at `address` and return its reply.
 
         There is no timeout, and cancelling does not stop the handler. Calls wait at the limits of `answer`.
@@ -963,7 +963,7 @@ class Host(RecoveryCalls):
             ConfigError: The address or name is invalid.
             HostClosed: This host is closing.
         """
-        return await self._calls.call(address, name, body)
+        return await self._calls.call(address, name, body, _is_patient)
 
     def start_call(self, address: str, name: str, body: bytes) -> Later | None:
         """Start a `call` without a task, and return an object that receives its outcome.

@@ -70,8 +70,11 @@ class Hints:
         self._rechecked[start] = self._rechecked_at = now
         return key
 
-    def failed(self, address: str, now: float) -> None:
+    def failed(self, address: str, now: float, *, is_brief: bool = False) -> None:
+        """`is_brief`: a host that worked has fallen silent. A dead one fails its next connection too."""
         pauses = self._pauses[address] = self._pauses.pop(address, Backoff(PAUSE_S_MIN, PAUSE_S_MAX, SOON_S))
+        if is_brief:
+            pauses.reset()
         pauses.failed(now)
         if len(self._pauses) > FAILURES_MAX:
             del self._pauses[next(iter(self._pauses))]

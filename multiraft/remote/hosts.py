@@ -99,7 +99,8 @@ class Hosts:
         if retry.hedge_s:
             return self._hedged(request, retry)
         lane, extra_s = (POLLS, wire.POLL_S) if request.is_poll else (CALLS, 0)
-        return self.link_for(request, retry).call(Request(request, lane, retry.attempt_s + extra_s))
+        sent = Request(request, lane, retry.attempt_s + extra_s, retry.wait_s)
+        return self.link_for(request, retry).call(sent)
 
     async def _hedged(self, request: Message, retry: Retry) -> Any:
         """Send a copy to another host every `hedge_s`, until one is answered or the first one fails.
@@ -167,7 +168,7 @@ class Hosts:
 
     async def resend(self, request: Message, *, is_idempotent: bool) -> Any:
         """Send a write that has no stamp. After an unknown outcome, only if it `is_idempotent`."""
-        retry, in_doubt = Retry(self), False
+        retry, in_doubt = Retry(self, is_repeatable=is_idempotent), False
         try:
             while True:
                 try:
@@ -210,6 +211,7 @@ class Retry:
     Attributes:
         may_be_direct: The next attempt may go to a hinted host.
         is_direct: The last one did.
+        wait_s: As for `Request`.
     """
 
     may_be_direct, is_direct = True, False
@@ -220,8 +222,9 @@ class Retry:
     _answers: Mapping[str, Failed] = {}
     """By name, the last failure of a host that was reached."""
 
-    def __init__(self, hosts: Hosts, hedge_s: float = 0) -> None:
+    def __init__(self, hosts: Hosts, hedge_s: float = 0, *, is_repeatable: bool = True) -> None:
         self._hosts, self.attempt_s, self.hedge_s = hosts, hosts.remote.attempt_s, hedge_s
+        self.wait_s = 0 if is_repeatable else max(self.attempt_s, hosts.remote.timeout_s)
 
     def _error_of(self, failure: Failed) -> MultiraftError:
         """A name may have addresses where no host ever answers, such as ::1. Its others speak for those."""

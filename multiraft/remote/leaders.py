@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from multiraft.config import dialable
 from multiraft.database_errors import TransactionTooLarge, UnknownFunction, UpgradeInProgress
-from multiraft.errors import ConfigError
+from multiraft.errors import ConfigError, ProposalDropped
 from multiraft.failover import Failover
 from multiraft.remote import wire
 from multiraft.remote.driver import Driver
@@ -81,16 +81,16 @@ class Leaders:
 
 
 class HintedLink(Link):
-    """It gives up sooner than a link to a listed host, and at its first failure."""
+    """It fails sooner than a link to a listed host. After mere silence it returns when its host does."""
 
     is_hinted = True
+    _may_return = False
 
     def __init__(self, leaders: Leaders, address: str, failover: Failover) -> None:
         self._leaders, self._address, self.failover = leaders, address, failover
         self.used_at, shared = time.monotonic(), leaders.remote
         failover.cluster = shared.failover.cluster
-        attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
-        remote = replace(shared, failover=failover, attempt_s=attempt_s)
+        remote = replace(shared, failover=failover)
         super().__init__(remote, leaders.driver, failover.hosts[0], partial(leaders.learn, is_dialled=False))
 
     def start(self, request: Request) -> None:
@@ -104,11 +104,16 @@ class HintedLink(Link):
         is_local = isinstance(error, (TransactionTooLarge, UnknownFunction, UpgradeInProgress))
         return Failed(self.host, error) if is_local else error  # type: ignore[arg-type]  # all are ours
 
-    def failed(self) -> None:
-        if not self.is_retired:
-            self.failover.failed(self.host)
-            self._leaders.hints.failed(self._address, time.monotonic())
-            self.retire()
+    def failed(self, *, cause: Failed | None = None) -> None:
+        if self.is_retired:
+            return
+        if cause is not None and self.hello is not None:
+            if isinstance(cause.error, ProposalDropped):  # it is busy, and would get forwarded calls anyway
+                return
+            self._may_return = cause.timed_out and self._is_silent()
+        self.failover.failed(self.host)
+        self._leaders.hints.failed(self._address, time.monotonic(), is_brief=self._may_return)
+        self.retire()
 
     def _tick(self) -> None:
         self.used_at = time.monotonic()
@@ -121,8 +126,16 @@ class HintedLink(Link):
             super()._send_ping()
 
     def _pinged(self, ping: Request) -> None:
-        self._remote.function_s = self._leaders.remote.function_s
+        shared = self._leaders.remote
+        self._remote.function_s = shared.function_s
+        if self.hello is None:  # until now no call has waited, so a busy host could take its time
+            self._remote.attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
+            self._cancel_tick()
+            self._is_ticking = False
         super()._pinged(ping)
+        if self._may_return and self.closed is None and ping.error is None:
+            hello, self._may_return = self.hello or {}, False
+            self.is_retired = not hello.get("ready") or bool(hello.get("trouble"))
         # Without hints of its own, it would never send the client on.
         if self.hello is not None and not (self._wants_hints and self.hello.get("current")):
             self.failed()

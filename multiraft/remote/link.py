@@ -3,7 +3,9 @@
 1. Nothing is sent before a ping has shown that the host is ready and of the right cluster.
 2. A request keeps its deadline when its caller leaves, so impatient callers also detect a hung host.
 3. Time is counted in ticks of a timer, so a client that was stalled itself does not blame its host.
-4. Pings that find the host ready extend deadlines: the request waits for a lock, or runs a slow function.
+4. Pings that find the host ready extend deadlines, and so do results that needed a leader: the request waits
+   in a queue or for a lock, or runs a slow function.
+5. A request that cannot be repeated outlasts its deadline. Its link fails for new calls, but stays open.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from __future__ import annotations
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -62,7 +64,9 @@ class Request:
     pool: list[HttpConnection] | None = None
     """Idle connections to use in place of the link's."""
 
-    def __init__(self, message: Message, lane: int, timeout_s: float) -> None:
+    def __init__(self, message: Message, lane: int, timeout_s: float, wait_s: float = 0) -> None:
+        """One that cannot be repeated waits `wait_s` for its reply, even from a host that has failed."""
+        self.message, self.wait_s = message, wait_s
         self.body, self.lane, self.timeout_s = dumps(message.encode()), lane, timeout_s
         self.is_cancellable = message.is_cancellable and len(self.body) <= wire.INLINE_BYTES_MAX
 
@@ -81,7 +85,7 @@ class Link:
         is_retired: It gets no new calls, and closes when its requests and `transactions` have ended.
     """
 
-    is_hinted = _wants_hints = False
+    is_hinted = _wants_hints = _has_served = False
 
     def __init__(self, remote: Remote, driver: Driver, host: str, on_hint: Callable[[Any], None]) -> None:
         self._on_hint = on_hint
@@ -196,6 +200,8 @@ class Link:
             error = None if described is None else self.error_for(reported(self.host, described))
         except (TypeError, ValueError):
             error = Failed(self.host, HostUnreachable(f"{self.host} sent a damaged reply"), is_unknown=True)
+        if error is None and not self._has_served:
+            self._has_served = _needs_leader(request.message)
         self._finish(request, error)
 
     def error_for(self, error: Exception) -> Exception:
@@ -218,16 +224,20 @@ class Link:
             if lane.queue:
                 self._flush_soon()
             if type(error) is Failed:
-                self.failed()
+                self.failed(cause=None if type(request.message) is AskForHints else error)
             if request is self._ping:
                 self._pinged(request)
 
     # --- health -----------------------------------------------------------------------------------
 
-    def failed(self) -> None:
+    def failed(self, *, cause: Failed | None = None) -> None:  # noqa: ARG002
         if not self.is_retired:
             self._remote.failover.failed(self.host)
             self.doubt()
+
+    def _is_silent(self) -> bool:
+        """Whether even pings, which follow each other sooner than this, have had no reply."""
+        return self._now - self._heard_at >= 0.75 * self._remote.attempt_s
 
     def doubt(self, *, is_urgent: bool = False) -> None:
         """Retire, unless the link is new or too many retired ones are open. The host keeps its place."""
@@ -249,12 +259,12 @@ class Link:
     def _tick(self) -> None:
         attempt_s, self._is_ticking = self._remote.attempt_s, False
         self._now += attempt_s / TICKS
+        if self._has_served:
+            self._has_served = False
+            self._extend_deadlines()
         for request in [each for each in self._sent.values() if each.deadline < self._now]:
             if request.id in self._sent:
-                error = HostUnreachable(f"{self.host} did not answer within {request.timeout_s:g} s")
-                failure = Failed(self.host, error, is_unknown=_may_have_arrived(request), timed_out=True)
-                self._finish(request, failure)
-                self._fail_queued(self._lanes[request.lane], failure)
+                self._time_out(request)
         if self.is_retired and not (self.transactions or self._is_busy()):
             self.close()
         if self.closed is not None:
@@ -266,6 +276,31 @@ class Link:
             self._upgrade()
         if self.hello is None or self.is_retired or self._is_busy():
             self._flush()
+
+    def _time_out(self, request: Request) -> None:
+        waits_on = self._waits_on(request)
+        seconds = request.timeout_s if waits_on else max(request.timeout_s, request.wait_s)
+        error = HostUnreachable(f"{self.host} did not answer within {seconds:g} s")
+        failure = Failed(self.host, error, is_unknown=_may_have_arrived(request), timed_out=True)
+        if waits_on:
+            request.deadline = request.sent_at + request.wait_s
+            self.failed(cause=failure)
+        else:
+            self._finish(request, failure)
+        self._fail_queued(self._lanes[request.lane], failure)
+
+    def _waits_on(self, request: Request) -> bool:
+        return self._now < request.sent_at + request.wait_s and _may_have_arrived(request)
+
+    def _extend_deadlines(self) -> None:
+        remote = self._remote
+        for request in self._sent.values():
+            # A POST may have been lost, or given to another host than the ping.
+            limits = remote.function_s, remote.timeout_s
+            extra_s = sum(limits) if request.connection is None else min(limits[0], POST_S_MAX)
+            request.deadline = max(
+                request.deadline, min(self._now, request.sent_at + extra_s) + remote.attempt_s
+            )
 
     def _send_ping(self) -> None:
         if self._ping is None:
@@ -305,13 +340,7 @@ class Link:
         if hello.get("trouble"):
             self.failed()
         elif hello.get("ready"):
-            for request in self._sent.values():
-                # A POST may have been lost, or given to another host than the ping.
-                limits = remote.function_s, remote.timeout_s
-                extra_s = sum(limits) if request.connection is None else min(limits[0], POST_S_MAX)
-                request.deadline = max(
-                    request.deadline, min(self._now, request.sent_at + extra_s) + remote.attempt_s
-                )
+            self._extend_deadlines()
         self.hello = hello
         self._ask_for_hints(hello)
         self._flush_soon()
@@ -325,8 +354,13 @@ class Link:
 
     def _broke(self, failure: Failed) -> None:
         if self.hello is None or self._is_busy() or failure.timed_out:  # hosts close idle connections
-            self.failed()
-        self.close(failure)
+            self.failed(cause=failure)
+        waiting = {*filter(self._waits_on, self._sent.values())} if failure.timed_out else ()
+        if waiting:
+            self.is_retired = True
+            self._fail_all(failure, waiting)
+        else:
+            self.close(failure)
 
     def close(self, failure: Failed | None = None) -> None:
         if failure is None:
@@ -339,10 +373,18 @@ class Link:
         self._websocket.close()
         while self.idle:
             self.idle.pop().stream.close()
+        self._fail_all(failure)
+
+    def _fail_all(self, failure: Failed, spared: Container[Request] = ()) -> None:
         for lane in self._lanes:
             self._fail_queued(lane, failure)
-        for request in [*self._sent.values()]:
-            self._finish(request, Failed(self.host, failure.error, is_unknown=_may_have_arrived(request)))
+        last_read = None if self.frames is None else self.frames.last_read
+        for request in [each for each in self._sent.values() if each not in spared]:
+            is_unread = last_read is not None and request.connection is None and request.id > last_read
+            is_unknown = _may_have_arrived(request) and not is_unread
+            self._finish(
+                request, Failed(self.host, failure.error, is_unknown=is_unknown, timed_out=bool(spared))
+            )
 
     def _fail_queued(self, lane: _Lane, failure: Failed) -> None:
         while lane.queue:
@@ -423,6 +465,11 @@ class Link:
             self.idle.append(connection)
         else:
             connection.stream.close()
+
+
+def _needs_leader(message: Message) -> bool:
+    """Whether a host that is cut off, or whose disk has stalled, would lack a result for it."""
+    return not (message.is_stale or message.is_poll or message.routing_key() is None)
 
 
 def _may_have_arrived(request: Request) -> bool:

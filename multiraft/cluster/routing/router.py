@@ -56,6 +56,9 @@ PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 0.5
 """Between two rounds of asking, while nobody has the group."""
 
+UNREPEATABLE: Final = frozenset(("propose", "propose_many", "split", "merge"))
+"""Verbs whose outcome only the reply can tell. They wait for a host that is silent, as it may be slow."""
+
 _DEFAULTS: Final = Settings()
 
 
@@ -353,6 +356,7 @@ class Router(Routes):
             else:
                 if value is not NOT_MINE:
                     return plain(value)
+        is_patient = verb in UNREPEATABLE
         if relay:
             verb, arguments = RELAY, [key, verb, arguments, again]
         body = cbor2.dumps([row.id, key, verb, arguments])
@@ -360,7 +364,7 @@ class Router(Routes):
         for address in self._addresses(row):
             asked.append(address)
             try:
-                value, leader = decode(await self.host.call(address, CALL, body))
+                value, leader = decode(await self.host.call(address, CALL, body, _is_patient=is_patient))
             except (HostUnreachable, ClusterMismatch):
                 self.forget(row.id, address)
             except Elsewhere as error:

@@ -272,7 +272,7 @@ async def _once(
     if not hosts.remote.is_current:
         await hosts.resend(request, is_idempotent=is_idempotent)
         return
-    retry, in_doubt = Retry(hosts), False
+    retry, in_doubt = Retry(hosts, is_repeatable=is_idempotent), False
     while True:
         stamp = hosts.stamps.take(hosts.remote.clock_offset_us)
         try:

@@ -175,7 +175,7 @@ class _Session:
             return await self._send(tx, step)
         except Failed as failure:
             self._failure = failure
-            self._link.failed()
+            self._link.failed(cause=failure)
             raise
 
     async def _send(self, tx: _ClientTransaction, step: requests.Step) -> Any:
