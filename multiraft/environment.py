@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 import attrs
@@ -20,6 +20,13 @@ from multiraft.interfaces import (
 )
 from multiraft.messages import Hello
 from multiraft.types import GroupId, Index, MemberId
+
+
+class Totals(Protocol):
+    """Durations, added up."""
+
+    count: int
+    total_s: float
 
 
 @attrs.frozen
@@ -114,6 +121,10 @@ class Environment:
     """Has `machine_threads` workers, so its jobs overlap. None if that is 1."""
     wall_clock: WallClock | None = None
     """None: use `clock`."""
+    cpu_clock: Callable[[], float] = float
+    """The CPU time of the process."""
+    syncs: Totals | None = None
+    """How long the writes of `store` take. None: not measured."""
     promised_us: int = 0
     """The longest promise to leaders that members here may have given before this start (identity.py)."""
     tracer: Tracer | None = None

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from typing import Literal
+from typing import Final, Literal
 
 import attrs
 
 from multiraft.moved import gained_fields
 from multiraft.types import GroupId, Index, Member, MemberId, Term
+
+SLOW_DISK: Final = "its disk is slow"
+SLOW_CPU: Final = "its CPU is slow"
+"""How the reasons in `HostHealth.slow_hosts` begin. Hosts report them to the planner, and one of an earlier
+release takes the first for a disk that is filling up: it gives that host no leaders either."""
 
 
 @attrs.frozen
@@ -210,6 +215,8 @@ class HostHealth:
     """Up to 100 failed replicas: this host's, then those on other hosts of its cluster."""
     missing_functions: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict, kw_only=True)
     """Functions that the application needs and a host lacks, by that host's address."""
+    slow_hosts: Mapping[str, str] = attrs.field(factory=dict, kw_only=True)
+    """Why this host, or one that shares a group with it, is slow, by address."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
@@ -217,7 +224,7 @@ class HostHealth:
 
         `failing` if a group is leaderless or stopped, or the host is stalled or not serving. `degraded` if a
         replica is missing, differs or is stopped elsewhere, a host lacks functions, the disk is full, a peer
-        is stalled, a clock is wrong or a certificate has expired.
+        is stalled, a host is slow, a clock is wrong or a certificate has expired.
         """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
@@ -230,6 +237,7 @@ class HostHealth:
             or self.behind
             or self.disk
             or self.clock_outliers
+            or self.slow_hosts
         )
         expired = any(left <= 0 for name, left in self.certificates.items() if name.endswith(".cert"))
         return "degraded" if degraded or expired or self.stalled_peers else "healthy"

@@ -100,6 +100,7 @@ HEALTH: Final = Record(
         Field("disk", Maybe(Text()), "Why writes are refused for lack of disk space, or null."),
         Field("serves_nothing", Maybe(Text()), "Why the application is not serving, or null."),
         Field("clock_outliers", Open(), "Wrong clocks: seconds ahead of the majority, by host address."),
+        Field("slow_hosts", Open(), "Why a host is slow, such as its sync time, by its address."),
         Field("stalled", Maybe(Text()), "Which storage of this host has stopped responding. Null: none."),
         Field("stalled_peers", Many(Address(), HOSTS_MAX), "Other hosts that report stalled storage."),
         Field(

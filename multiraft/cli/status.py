@@ -265,6 +265,8 @@ def trouble_lines(health: dict[str, Any]) -> list[str]:
         named = ", ".join(groups[:GROUPS_NAMED]) + more
         lines.append(f"{'group' if len(groups) == 1 else 'groups'} {named}: {words}")
     problems = [f"{each['address']}: {text}" for each in _troubled(health) for text in each["problems"]]
+    said = {each["address"] for each in _troubled(health)}
+    problems += [f"{at}: {why}" for at, why in health.get("slow_hosts", {}).items() if at not in said]
     return lines + directory + problems[:WORST_SHOWN] + _stopped_lines(health.get("stopped_replicas", []))
 
 
@@ -334,6 +336,8 @@ def verdict_line(health: dict[str, Any]) -> str:
     if inconsistent := health.get("inconsistent"):
         told.append(f"the replicas of {count(len(inconsistent), 'group')} differ (run `multiraft check`)")
     told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
+    if slow := [*health.get("slow_hosts", ())]:
+        told.append(f"{_named(slow)} {'is' if len(slow) == 1 else 'are'} slow")
     data = without_directory(health)
     told += [f"{number:,} of {count(data['groups'], 'group')} {what}" for number, what in _problems(data)]
     if elsewhere := health.get("stopped_replicas", [])[health["stopped"] :]:
@@ -349,7 +353,7 @@ def verdict_line(health: dict[str, Any]) -> str:
     if incomplete := health.get("incomplete_ranges"):
         told.append(f"{count(incomplete, 'range')} with too few replicas (see `multiraft cluster status`)")
     told += [f"{_named(silent)} unreachable"] if silent else []
-    troubled = [each["address"] for each in _troubled(health)]
+    troubled = [each["address"] for each in _troubled(health) if each["address"] not in slow]
     told += [f"problems on {_named(troubled)}"] if troubled else []
     told += [
         f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"

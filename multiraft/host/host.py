@@ -1030,6 +1030,11 @@ class Host(RecoveryCalls):
         return self._scheduler.disk_full
 
     @property
+    def slow(self) -> str | None:
+        """Why this host leaves leadership to faster ones, or None."""
+        return self._scheduler.slow
+
+    @property
     def slow_groups(self) -> tuple[str, ...]:
         """Warnings that name up to 16 groups whose state machine is in a slow call."""
         return tuple(self._scheduler.stalls.slow.values())[:16]
@@ -1064,6 +1069,7 @@ class Host(RecoveryCalls):
             missing_functions=self.upper.missing_functions(),
             serves_nothing=self.upper.serves_nothing(),
             clock_outliers=self._scheduler.clocks.reported | self._scheduler.clocks.outliers,
+            slow_hosts=self._scheduler.slowness.slow_hosts(self.address),
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )

@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
+from time import process_time
 
 import attrs
 import trio
@@ -161,6 +162,8 @@ class _Opening:
         environment = Environment(
             clock=clock,
             wall_clock=time,
+            cpu_clock=process_time,
+            syncs=store.pace.took,
             random=self._random,
             store=store,
             snapshots=snapshots,

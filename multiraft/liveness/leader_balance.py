@@ -147,6 +147,9 @@ class LeaderBalance:
         self._placed[group] = group.raft.term
         self._by_hand.add(group)
 
+    def is_pinned(self, group: Group) -> bool:
+        return group in self._by_hand
+
     def has_declined(self, group: Group) -> bool:
         return group in self._declined
 

@@ -8,7 +8,7 @@ write: followers get the leader's entries from memory. Nothing here affects safe
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from math import inf
 from typing import Final, Protocol
 
@@ -170,21 +170,25 @@ class Stalls:
             raft = group.raft
             if group.failed is not None or raft.role is not RaftRole.LEADER or raft.lead_transferee:
                 continue
-            if targets := _targets(group):
+            if targets := transfer_targets(group):
                 host.mark_dirty(group)
                 raft.transfer_leadership(targets[(group.id + self._attempts[group]) % len(targets)])
                 self._attempts[group] += 1
 
 
-def _targets(group: Group) -> list[MemberId]:
-    """Return the most up-to-date voters, if the other members can elect one without this host's vote."""
+def transfer_targets(group: Group, among: Container[str] | None = None) -> list[MemberId]:
+    """Return the most up-to-date voters, if the other members can elect one without this host's vote.
+
+    `among`: only the members at these addresses count.
+    """
     healthy = {id_ for id_ in group.routes if group.hears(id_)} - {group.member_id}
     healthy = {id_ for id_ in healthy if group.routes[id_].address not in group.host.stalled_peers}
+    healthy = {id_ for id_ in healthy if among is None or group.routes[id_].address in among}
     config = group.raft.tracker.config
     if any(
         voters and 2 * len(voters & healthy) <= len(voters) for voters in (config.incoming, config.outgoing)
     ):
         return []
-    matches = group.successors()
+    matches = {id_: match for id_, match in group.successors().items() if id_ in healthy}
     furthest = max(matches.values(), default=0)
     return sorted(id_ for id_, match in matches.items() if match == furthest)

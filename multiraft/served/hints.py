@@ -102,7 +102,7 @@ class Guide:
             return
         (others, own), cpu_s = self.calls, thread_time()
         has_all = self._peers and (not router.has_table or len(self._peers()) < router.settings.copies)
-        if has_all and self.host.config.balance_leaders:
+        if has_all and self.host.config.balance_leaders and not self.host.slow:
             self.sole.hear(own / span_s, others / span_s, (cpu_s - self._cpu_s) / span_s, now)
         else:
             self.sole = SoleHost()

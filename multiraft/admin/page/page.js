@@ -189,7 +189,9 @@ function drawVerdict(health) {
   if (health.inconsistent?.length) lines.unshift(`the replicas of ${counted(health.inconsistent.length, "group")} differ: run multiraft check`);
   lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
   lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
-  lines.push(...health.hosts.filter((host) => host.address !== hostAddress).flatMap((host) => (host.problems ?? []).map((text) => `${host.address}: ${text}`)).slice(0, 10));
+  const troubled = health.hosts.filter((host) => host.address !== hostAddress && host.problems?.length);
+  const slow = Object.entries(health.slow_hosts ?? {}).filter(([address]) => !troubled.some((host) => host.address === address));
+  lines.push(...[...slow.map(([address, why]) => `${address}: ${why}`), ...troubled.flatMap((host) => host.problems.map((text) => `${host.address}: ${text}`))].slice(0, 10));
   const names = silent.length > 3 ? [`${silent.length} of ${health.hosts.length} hosts are unreachable`]
     : silent.map((host) => `${host.address} has been unreachable for ${span(host.silent_s)}`);
   const gone = silent.filter((host) => !host.refused);  // the others run

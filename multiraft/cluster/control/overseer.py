@@ -224,9 +224,10 @@ class Overseer:
             reclaim_leaders(directory, wanted=is_preferred and not lacks_functions)
 
     def _news(self) -> tuple[object, ...]:
-        """What has to be reported at once: a new leader of the directory, missed hosts and a full disk."""
+        """What is reported at once: a new leader of the directory, missed hosts, a full disk, slowness."""
         group = self._host.groups.get(DIRECTORY)
-        return None if group is None else group.leader, self._misses(), self._host.disk_full
+        leader = None if group is None else group.leader
+        return leader, self._misses(), self._host.disk_full, self._host.slow is None
 
     def _misses(self) -> tuple[int, ...]:
         """Numbers of the hosts that this one should hear, and does not."""
@@ -273,6 +274,7 @@ class Overseer:
         elif not_ready is None:
             not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
             self._reconciler.bulletin.note_room(is_filling=not_ready is not None)
+            not_ready = self._host.slow or not_ready
         is_current = directory.older_host(PLACEMENT_PROTOCOL) is None
         merges = await self._verdicts.current(self._router.table.settings or Settings()) if is_current else {}
         self._loads.look()

@@ -217,7 +217,7 @@ def may_ask_to_lead(group: Group) -> bool:
     return (
         host.config.balance_leaders
         and host.config.forward_proposals  # otherwise the old leader's clients would fail
-        and not (host.disk_full or group.leader is None or leads(group))
+        and not (host.disk_full or host.slow or group.leader is None or leads(group))
         and is_member(group)
         and group.caught_up
         and group.older_host(PLACEMENT_PROTOCOL) is None

@@ -11,7 +11,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import chain
-from statistics import median
 from typing import Any, Final
 
 import attrs
@@ -21,6 +20,7 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState, Table
 from multiraft.cluster.planning.notices import Notice
 from multiraft.cluster.planning.writers import NOTHING, Writers, Writing
+from multiraft.status import SLOW_CPU, SLOW_DISK
 from multiraft.types import GroupId
 
 REPORT_S_MAX: Final = 5.0
@@ -32,14 +32,6 @@ WAIT_S_MAX: Final = 600.0
 WAIT_TIMES_MAX: Final = 20
 """How many times as long as the first time, at most. On a busy machine hosts that are watched closely come
 and go all the time, and nothing would ever move again."""
-SLOW_MS: Final = 50.0
-"""Less is not slow, however fast others are: `Report.step_ms`."""
-SLOW_TIMES: Final = 5
-"""How many times as long as on the median host it takes on a slow one."""
-SLOW_S: Final = 10.0
-"""A host is slow when all its reports have said so for that long."""
-FINE_S: Final = 55.0
-"""The same until it is slow no more. With less to do it may seem fine too soon."""
 LATE_MS: Final = 10.0
 """Where tasks are woken later than that on the average, clients wait, too: moves get no faster."""
 PARTED_S: Final = 2.0
@@ -64,7 +56,7 @@ BEHIND: Final = "its table is not that of now"
 STOPPED: Final = "its copy of the directory is stopped: "
 """How it begins to say that it cannot follow the table. It counts as silent then, and in time as gone."""
 FILLING: Final = "its disk is "
-"""How it begins to say that it has little room. With any other reason its disk is full."""
+"""How it begins to say that it has little room. With any other reason but slowness, its disk is full."""
 
 
 class Burden(enum.Enum):
@@ -99,7 +91,7 @@ class Report:
     """What moves wait for there."""
     step_ms: float = 0.0
     """How long it takes to write to its log, and how late tasks are woken: the sum of both averages since the
-    last report. A slow disk and a slow processor hold up all groups that are led there."""
+    last report. Planners of earlier releases find a slow host by it."""
     small: tuple[GroupId, ...] = ()
     """Groups led there that may unite with small neighbours."""
     late_ms: float = 0.0
@@ -181,10 +173,6 @@ class Presence:
         """How often a host was silent, lately."""
         self._steady_at: dict[int, float] = {}
         """When hosts that were silent have been heard for long enough."""
-        self.slow: int | None = None
-        """The host that is much slower than others. One at a time: two would hand groups to each other."""
-        self._differs_since: dict[int, float] = {}
-        """When hosts began to report that they are slow; the slow one, that it is not."""
         self._asked: dict[int, float] = {}
         """Operations a second, by host."""
         self._were_small: dict[GroupId, float] = {}
@@ -215,7 +203,6 @@ class Presence:
             if not self._is_stopped(number):
                 self._heard[number] = now
         self._asked[report.number] = sum(report.leads.values()) + sum(report.reads.values())
-        self._judge(report.number, report.step_ms, now)
 
     def _is_stopped(self, number: int) -> bool:
         report = self.reports.get(number)
@@ -235,26 +222,10 @@ class Presence:
         """Whether hosts are so short of CPU time that they have begun to miss each other."""
         return self.late and any(now - since < OVERWHELMED_S for since in self._parted_since.values())
 
-    def _judge(self, number: int, step_ms: float, now: float) -> None:
-        """Whether a host holds up all groups that it leads."""
-        # Hosts with hardly any copies are no measure: beside new ones every busy host would be slow.
-        least = self.reports[number].copies / 10
-        others = [
-            each.step_ms
-            for each in self.reports.values()
-            if each.number != number and each.number not in self.silent and each.copies >= least
-        ]
-        is_slow = len(others) > 1 and step_ms > max(SLOW_MS, SLOW_TIMES * median(others))
-        if is_slow == (self.slow == number):
-            self._differs_since.pop(number, None)
-            return
-        lasts_s = now - self._differs_since.setdefault(number, now)
-        if self.slow == number and lasts_s >= FINE_S:
-            self.slow = None
-            del self._differs_since[number]
-        elif self.slow is None and lasts_s >= SLOW_S:
-            self.slow = number
-            del self._differs_since[number]
+    def is_slow(self, number: int) -> bool:
+        """Whether a host says that it holds up the groups that it leads (liveness/slowness.py)."""
+        report = self.reports.get(number)
+        return report is not None and (report.not_ready or "").startswith((SLOW_DISK, SLOW_CPU))
 
     def silent_s(self, number: int, now: float) -> float:
         return now - self._heard.get(number, self.since)
@@ -283,9 +254,6 @@ class Presence:
                 self._back(number, settings, now)
             elif self._breaks[number] and now > self._steady_at.get(number, now) + WAIT_S_MAX:
                 del self._breaks[number]
-        if self.slow is not None and (self.slow in self.silent or self.slow not in hosts):
-            self._differs_since.pop(self.slow, None)
-            self.slow = None  # or no other one would ever be
         gone = (number for number, host in hosts.items() if host.state is HostState.GONE)
         self._gone_since = {number: self._gone_since.get(number, now) for number in gone}
         changed = [
@@ -364,8 +332,6 @@ class Presence:
         report = self.reports.get(number)
         if report is None:
             return "it has not reported yet"
-        if number == self.slow:
-            return "its disk or processor is much slower than those of others"
         if now < self._steady_at.get(number, now):
             left_s = self._steady_at[number] - now
             return f"it was unreachable and must stay up for {left_s:.0f} s more"
@@ -376,11 +342,11 @@ class Presence:
         report = self.reports.get(number)
         if report is None or number in self.silent or now < self._steady_at.get(number, now):
             return Burden.NONE
-        if report.not_ready is None:
-            return Burden.STRAINED if number == self.slow else Burden.NONE
-        if report.not_ready in (STARTING, CLOSING, BEHIND):
+        if report.not_ready is None or report.not_ready in (STARTING, CLOSING, BEHIND):
             return Burden.NONE
-        return Burden.STRAINED if report.not_ready.startswith(FILLING) else Burden.FULL
+        return (
+            Burden.STRAINED if self.is_slow(number) or report.not_ready.startswith(FILLING) else Burden.FULL
+        )
 
     def leaders(self) -> dict[GroupId, tuple[int, float]]:
         """Who leads which group, and its load. Of hosts that are heard; the latest report counts."""

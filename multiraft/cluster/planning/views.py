@@ -30,7 +30,7 @@ def host_views(
             host.capacity,
             host.state,
             ready=presence.not_ready(number, now) is None,
-            slow=number == presence.slow,
+            slow=presence.is_slow(number),
             parted=parted.get(number, frozenset()),
             room=room,
             burden=presence.burden(number, now),

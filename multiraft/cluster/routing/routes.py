@@ -206,7 +206,8 @@ class Routes:
 
         A member that lags answers only when it has caught up, and a snapshot may take minutes. Its leader
         answers at once. So it is for reads where the log has no room for entries. A write is refused there,
-        until the member hears that it lags: then a majority has gone on without it.
+        until the member hears that it lags: then a majority has gone on without it. A slow host would
+        keep its callers waiting for its own log.
 
         Args:
             stale: Who asks takes the state as it is.
@@ -214,7 +215,9 @@ class Routes:
         """
         if not is_member(group) or group.id in self.leaving:
             return False
-        if stale or (group.caught_up and (may_write or not group.host.disk_spent)):
+        if stale or (
+            group.caught_up and group.host.slow is None and (may_write or not group.host.disk_spent)
+        ):
             return True
         leader = group.leader
         return leader is None or leader.id == group.member_id or self.host.is_silent(leader.address)

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from multiraft.errors import SnapshotInvalid, StorageFailed
+from multiraft.statistics import Histogram
 from multiraft.storage.files import storage_error
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.writer import Job, Work
@@ -102,6 +103,8 @@ class SimWriter:
         self._current: list[Job] = []
         self._mail = Mail(owner)
         self._failed = False
+        self.took = Histogram()
+        """As `Pace.took`, on virtual time."""
 
     def submit(self, job: Job) -> None:
         if self._failed:
@@ -127,9 +130,10 @@ class SimWriter:
     def _begin(self) -> None:
         self._current, self._queue = self._queue, []
         delay = self._owner.disk_delay()
-        self._owner.world.after(delay, lambda: self._owner.when_running(self._perform))
+        self._owner.world.after(delay, lambda: self._owner.when_running(partial(self._perform, delay)))
 
-    def _perform(self) -> None:
+    def _perform(self, took_s: float) -> None:
+        self.took.add(took_s)
         jobs, self._current = self._current, []
         error = self._attempt(lambda: self._work.perform(jobs))
         self._hand_back(jobs, error)

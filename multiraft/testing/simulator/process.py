@@ -63,6 +63,8 @@ class Process(ABC):
     drive: Drive
     wall_clock: WallClock | None = None
     slow_until = 0.0
+    cpu_use = 0.1
+    """The fraction of a core that the process seems to use."""
 
     def __init__(self, cluster: Simulation, number: int) -> None:
         self.cluster = cluster
@@ -130,6 +132,9 @@ class Process(ABC):
     def now(self) -> float:
         return self.world.now
 
+    def cpu_time(self) -> float:
+        return self.world.now * self.cpu_use
+
     def disk_delay(self) -> float:
         return between(self._random, 0.0005, 0.004) * (SLOW_FACTOR if self.world.now < self.slow_until else 1)
 
@@ -189,9 +194,12 @@ class Process(ABC):
         pooled = self.config.machine_threads if self.config.machine_threads > 1 else 0
         self._executors = [SimExecutor(Incarnation(self)) for _ in range(5 + pooled)]
         self._store = self._opened(store, identity, settings)
+        assert self._writer is not None
         self.environment = environment = Environment(
             clock=self,
             wall_clock=self.wall_clock,
+            cpu_clock=self.cpu_time,
+            syncs=self._writer.took,
             random=random,
             store=self._store,
             snapshots=SnapshotFiles(self.files, DATA_DIR),

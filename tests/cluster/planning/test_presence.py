@@ -11,9 +11,10 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.planning.layout import GroupView
 from multiraft.cluster.planning.planner import plan
-from multiraft.cluster.planning.presence import CLOSING, STARTING, Presence, Report, report_s
+from multiraft.cluster.planning.presence import CLOSING, FILLING, STARTING, Presence, Report, report_s
 from multiraft.cluster.planning.views import host_views, small_neighbours
 from multiraft.cluster.planning.writers import Writing
+from multiraft.status import SLOW_CPU, SLOW_DISK
 from multiraft.types import KeyRange
 
 SETTINGS = Settings(gone_after_s=60, ready_after_s=10)
@@ -148,28 +149,15 @@ def test_reports_come_several_times_before_anybody_is_gone() -> None:
     assert report_s(Settings(gone_after_s=6)) == 1.0
 
 
-def test_one_slow_disk_at_a_time_counts_and_not_for_a_moment() -> None:
+def test_any_number_of_hosts_can_say_that_they_are_slow() -> None:
     clock = Clock([1, 2, 3, 4, 5])
-
-    def slow_after(reports: int, **step_ms: float) -> int | None:
-        """Who is slow then. All others take 8 ms."""
-        for _ in range(reports):
-            clock.now += report_s(SETTINGS)
-            for number in clock.hosts:
-                took = step_ms.get(f"host{number}", 8.0)
-                clock.presence.hear(Report(number, None, (), {}, step_ms=took), clock.now)
-        return clock.presence.slow
-
-    assert slow_after(10, host2=45) is None, "that bothers nobody"
-    assert slow_after(2, host2=400) is None
-    assert slow_after(1) is None
-    assert slow_after(3, host2=400) == 2
-    assert "much slower" in str(clock.presence.not_ready(2, clock.now))
-    assert slow_after(5, host2=400, host4=900) == 2
-    assert slow_after(11, host4=900) == 2
-    assert slow_after(2, host4=900) == 4
-    assert slow_after(12) is None
-    assert slow_after(9, host1=300, host2=300, host3=300, host4=300, host5=300) is None, "none is worse"
+    said = {1: f"{SLOW_DISK}: very", 2: f"{SLOW_CPU}: very", 3: "its disk is 85 % full"}
+    for number in clock.hosts:
+        clock.presence.hear(Report(number, said.get(number), (), {}), clock.now)
+    views = host_views(clock.hosts, clock.presence, clock.now)
+    assert [number for number, view in views.items() if view.slow] == [1, 2]
+    assert all(view.takes_part for view in views.values())
+    assert SLOW_DISK.startswith(FILLING), "or an earlier release would take the disk for full"
 
 
 def test_a_host_that_has_just_joined_was_never_silent() -> None:
@@ -179,20 +167,6 @@ def test_a_host_that_has_just_joined_was_never_silent() -> None:
     assert clock.run(5, 4) == []
     clock.run(5)
     assert clock.presence.not_ready(4, clock.now) is None
-
-
-@pytest.mark.parametrize("removed", [False, True])
-def test_a_slow_host_that_has_ended_makes_way_for_the_next(removed: bool) -> None:
-    clock = Clock([1, 2, 3, 4, 5])
-    for slow in (5, 4):
-        for _ in range(10):
-            clock.now += report_s(SETTINGS)
-            for number in range(1, slow + 1):
-                clock.presence.hear(Report(number, None, (), {}, step_ms=900.0 * (number == slow)), clock.now)
-            clock.presence.look(clock.table, SETTINGS, clock.now)
-        assert clock.presence.slow == slow
-        if removed:
-            del clock.hosts[slow]
 
 
 def test_a_group_has_the_same_load_whoever_leads_it() -> None:
@@ -205,49 +179,30 @@ def test_a_group_has_the_same_load_whoever_leads_it() -> None:
         assert presence.leaders() == {7: (leader, 110.0)}
 
 
-def test_a_busy_host_is_not_slow_beside_empty_ones() -> None:
-    clock = Clock([1, 2, 3, 4, 5, 6])
-    for _ in range(10):
-        clock.now += report_s(SETTINGS)
-        for number in clock.hosts:
-            copies, step_ms = (100, 300.0) if number <= 3 else (0, 1.0)
-            clock.presence.hear(Report(number, None, (), {}, copies, step_ms=step_ms), clock.now)
-    assert clock.presence.slow is None
-
-
 @pytest.mark.parametrize(
-    ("says", "step_ms", "moves"),
+    ("says", "moves"),
     [
-        ("its disk is 85 % full", 1.0, True),
-        ("no room is left in /data", 1.0, True),
-        (None, 900.0, True),
-        (STARTING, 900.0, False),
-        (CLOSING, 1.0, False),
+        ("its disk is 85 % full", True),
+        ("no room is left in /data", True),
+        (SLOW_DISK, True),
+        (SLOW_CPU, True),
+        (STARTING, False),
+        (CLOSING, False),
     ],
 )
-def test_a_new_host_relieves_one_that_is_full_or_slow(says: str | None, step_ms: float, moves: bool) -> None:
+def test_a_new_host_relieves_one_that_is_full_or_slow(says: str | None, moves: bool) -> None:
     """Every group has a copy on host 1. While that one comes or goes, balance is not worth a move."""
     clock = Clock([1, 2, 3, 4])
     for _ in range(10):
         clock.now += report_s(SETTINGS)
-        clock.presence.hear(Report(1, says, (), {}, 40, step_ms=step_ms), clock.now)
+        clock.presence.hear(Report(1, says, (), {}, 40), clock.now)
         for number, copies in ((2, 40), (3, 40), (4, 0)):
-            clock.presence.hear(Report(number, None, (), {}, copies, step_ms=1.0), clock.now)
+            clock.presence.hear(Report(number, None, (), {}, copies), clock.now)
     groups = {group: GroupView((1, 2, 3), leader=2 + group % 2) for group in range(1, 41)}
     made = plan(host_views(clock.hosts, clock.presence, clock.now), groups, SETTINGS)
     assert any(1 not in hosts for hosts in made.hosts.values()) == bool(made.hosts) == moves
     if says and "no room" in says:
         assert all(1 not in hosts for hosts in made.hosts.values()), "no move counts on its member"
-
-
-def test_a_host_that_reports_often_is_no_sooner_slow() -> None:
-    clock = Clock([1, 2, 3])
-    for wanted, seconds in ((None, 8), (1, 4)):
-        for _ in range(2 * seconds):
-            clock.now += 0.5
-            for number, step_ms in ((1, 500.0), (2, 5.0), (3, 5.0)):
-                clock.presence.hear(Report(number, None, (), {}, step_ms=step_ms), clock.now)
-        assert clock.presence.slow == wanted
 
 
 def test_a_host_without_time_is_seen_and_so_is_whether_anybody_waits_for_it() -> None:
