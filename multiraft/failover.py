@@ -5,6 +5,7 @@
 3. A client stays with the cluster that answered first.
 4. Once a name is looked up, each of its addresses is a host of its own: `NAME:PORT (ADDRESS:PORT)`.
    The name is looked up again only after trouble with one of them.
+5. *Spares* are hosts that the client has learnt of. They count as hosts only while all listed ones are lost.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 0.5
 NEXT_ADDRESS_S: Final = 1.0
 """How long a lookup may take if addresses are known, and the first connection to one of several."""
+SPARES_MAX: Final = 8
 
 
 def identity(cluster_id: str, *generations: Iterable[int]) -> str:
@@ -82,7 +84,10 @@ class Failover:
         self.cluster = ANY_CLUSTER
         self._attempt_s = attempt_s
         self._silent_since: dict[str, float] = {}
-        self._names = frozenset(host for host in self.hosts if not is_numeric(host))
+        self._listed, self._lost = frozenset(self.hosts), frozenset[str]()
+        self._spares: tuple[str, ...] = ()
+        """The latest first."""
+        self.uses_spares = False
         self._doubted: dict[str, bool] = {}
         self._is_working: dict[str, bool] = {}
         """For each host that has ever answered, whether it has done so since its last failure."""
@@ -90,7 +95,35 @@ class Failover:
         """Addresses that have neither answered nor failed yet, of names that have several."""
 
     def is_unresolved(self, host: str) -> bool:
-        return host in self._names
+        return host == name_of(host) and not is_numeric(host)
+
+    def is_listed(self, host: str) -> bool:
+        return name_of(host) in self._listed
+
+    def learn(self, address: str, *, is_usable: bool = True) -> None:
+        """Note that a host of the cluster has answered at this address, or that it is not to be used."""
+        if address not in self._listed:
+            others = [each for each in self._spares if each != address]
+            self._spares = tuple([address] * is_usable + others)[:SPARES_MAX]
+            self._arrange()
+
+    def lost(self, host: str, *, is_lost: bool = True) -> None:
+        """Note that a host cannot be reached, is silent or reports trouble; or that it is ready again."""
+        if self.is_listed(host) and (is_lost or self.uses_spares or host in self._lost):
+            self._lost = (self._lost | {host} if is_lost else self._lost - {host}).intersection(self.hosts)
+            if self.uses_spares and not is_lost:
+                self.hosts = tuple(sorted(self.hosts, key=host.__ne__))
+            self._arrange()
+
+    def _arrange(self) -> None:
+        before = self.hosts
+        spares = self._spares if {*filter(self.is_listed, before)} <= self._lost else ()
+        kept = [each for each in before if self.is_listed(each) or name_of(each) in spares]
+        new = [each for each in spares if each not in map(name_of, kept)]
+        self.hosts = (*kept, *new) if self.uses_spares else (*new, *kept)
+        self.uses_spares = bool(spares)
+        for gone in {*before}.difference(kept):
+            self._is_working.pop(gone, None)
 
     def has_answered(self, host: str) -> bool:
         return host in self._is_working
@@ -112,7 +145,7 @@ class Failover:
         """
         name, before = name_of(host), self.hosts
         current = dict.fromkeys(f"{name} ({_spelled(*each[4])})" for each in found)
-        if not current:
+        if not current or name not in map(name_of, before):  # a spare may have left meanwhile
             return host
         new = [each for each in current if each not in before]
         kept = before[:1] if self._is_working.get(before[0]) else ()

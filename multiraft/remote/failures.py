@@ -79,6 +79,11 @@ def foreign(host: str) -> Failed:
     return Failed(host, ClusterMismatch(f"{host} belongs to another cluster than this client connected to"))
 
 
+def is_stranger(failure: Failed | None) -> bool:
+    """Whether the address belongs to something that this client cannot use."""
+    return failure is not None and isinstance(failure.error, (AccessDenied, ClusterMismatch, ConfigError))
+
+
 def refused(host: str, status: int, body: bytes, path: str = wire.PATH) -> Exception:
     """The exception for an HTTP response that holds no reply."""
     reason = f"HTTP {status}"

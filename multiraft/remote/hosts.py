@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from math import inf
 from typing import Any, Final
 
 from multiraft.database_errors import AccessDenied
@@ -20,7 +21,7 @@ from multiraft.errors import (
 from multiraft.failover import name_of
 from multiraft.remote import wire
 from multiraft.remote.driver import Driver, sleep
-from multiraft.remote.failures import Failed, broken, uncertain
+from multiraft.remote.failures import Failed, broken, is_stranger, uncertain
 from multiraft.remote.leaders import Leaders
 from multiraft.remote.link import CALLS, LEASES, POLLS, Link, Request
 from multiraft.remote.messages import Message
@@ -29,6 +30,8 @@ from multiraft.remote.settings import Remote
 RETIRED_MAX: Final = 4
 """Links that stay open only for their slow requests. On an overloaded cluster each request would keep one,
 and the handshakes and pings would add to the load. For the sake of a lock there may be twice as many."""
+RECHECK_S: Final = 5.0
+"""While calls go to spares, the listed hosts are pinged this often."""
 LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 """Another host may not have these, but waiting does not help."""
 
@@ -41,7 +44,7 @@ class Hosts:
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
         self._leaders = Leaders(remote, driver, self._dialled)
-        self._is_closed = False
+        self._is_closed, self._checked_at = False, -inf
 
     def check_open(self) -> None:
         if self._is_closed:
@@ -49,7 +52,12 @@ class Hosts:
 
     def link(self) -> Link:
         """The link to the best host."""
-        return self._link_to(self.remote.failover.hosts[0])
+        failover = self.remote.failover
+        if failover.uses_spares and (now := time.monotonic()) >= self._checked_at + RECHECK_S:
+            self._checked_at = now
+            for host in filter(failover.is_listed, failover.hosts):
+                self._link_to(host).check()
+        return self._link_to(failover.hosts[0])
 
     def _dialled(self) -> str | None:
         link = self._current.get(self.remote.failover.hosts[0])
@@ -219,6 +227,7 @@ class Retry:
     _deadline: float | None = None
     _refusing = _down = frozenset[str]()
     _refusal: Exception | None = None
+    _error: MultiraftError | None = None
     _answers: Mapping[str, Failed] = {}
     """By name, the last failure of a host that was reached."""
 
@@ -244,8 +253,15 @@ class Retry:
         remote, now, error = self._hosts.remote, time.monotonic(), self._error_of(failure)
         if self._deadline is None:
             self._deadline = now + remote.timeout_s
-        if isinstance(error, HostUnreachable):
+        if is_down := isinstance(error, HostUnreachable):
             self._down |= {failure.host}
+        if (is_down or is_stranger(failure)) and not remote.failover.is_listed(failure.host):
+            # A spare's address may be someone else's by now, so the listed hosts decide how the call ends.
+            if is_stranger(failure):
+                remote.failover.learn(name_of(failure.host), is_usable=False)
+            self._refusing |= {failure.host}
+            error = self._error or HostUnreachable(str(error))
+        self._error = error
         if isinstance(error, LASTING) and not isinstance(error, OutcomeUnknown):
             self._refusing |= {failure.host}
         if failure.is_unknown:

@@ -1,6 +1,6 @@
 """A client's links to the leaders that its cluster has named.
 
-1. A link opens only when a hint arrives, so the token goes to no address that the cluster has stopped naming.
+1. A link opens only when a hint arrives. An address that has worked also becomes a spare of the listed hosts.
 2. A call uses a link only if that already works, and only for its first attempt.
 3. Each link has a `Failover` of its own, so its failures say nothing about the hosts that were listed.
 """
@@ -19,7 +19,7 @@ from multiraft.errors import ConfigError, ProposalDropped
 from multiraft.failover import Failover
 from multiraft.remote import wire
 from multiraft.remote.driver import Driver
-from multiraft.remote.failures import Failed
+from multiraft.remote.failures import Failed, is_stranger
 from multiraft.remote.hints import Hints
 from multiraft.remote.link import Link, Request
 from multiraft.remote.messages import Hint
@@ -128,7 +128,7 @@ class HintedLink(Link):
     def _pinged(self, ping: Request) -> None:
         shared = self._leaders.remote
         self._remote.function_s = shared.function_s
-        if self.hello is None:  # until now no call has waited, so a busy host could take its time
+        if is_first := self.hello is None:  # until now no call has waited, so a busy host could take its time
             self._remote.attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
             self._cancel_tick()
             self._is_ticking = False
@@ -139,3 +139,5 @@ class HintedLink(Link):
         # Without hints of its own, it would never send the client on.
         if self.hello is not None and not (self._wants_hints and self.hello.get("current")):
             self.failed()
+        elif is_first and (self.hello is not None or is_stranger(self.closed)):
+            shared.failover.learn(self._address, is_usable=self.hello is not None)

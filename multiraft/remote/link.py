@@ -230,10 +230,18 @@ class Link:
 
     # --- health -----------------------------------------------------------------------------------
 
-    def failed(self, *, cause: Failed | None = None) -> None:  # noqa: ARG002
+    def failed(self, *, cause: Failed | None = None) -> None:
         if not self.is_retired:
             self._remote.failover.failed(self.host)
             self.doubt()
+            if self.hello is None or (cause is not None and cause.timed_out and self._is_silent()):
+                self._remote.failover.lost(self.host)
+
+    def check(self) -> None:
+        """Have the host pinged, although no call needs it."""
+        if self.hello is not None:
+            self._send_ping()
+        self._flush_soon()
 
     def _is_silent(self) -> bool:
         """Whether even pings, which follow each other sooner than this, have had no reply."""
@@ -337,11 +345,13 @@ class Link:
             case _:
                 self._broke(foreign(self.host))
                 return
+        self.hello = hello
         if hello.get("trouble"):
             self.failed()
+            remote.failover.lost(self.host)
         elif hello.get("ready"):
+            remote.failover.lost(self.host, is_lost=False)
             self._extend_deadlines()
-        self.hello = hello
         self._ask_for_hints(hello)
         self._flush_soon()
 
