@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import count
+from types import SimpleNamespace
 
 import cbor2
 import pytest
@@ -102,6 +103,20 @@ def test_a_malformed_message_closes_the_connection(host, code, message):
         client.socket.send(message)
         with pytest.raises(ConnectionClosed, match=str(code)):
             client.socket.recv(60)
+
+
+async def test_a_closing_host_names_the_last_request_that_it_has_read(tmp_path):
+    def talk():
+        with plain(SimpleNamespace(address=address)) as client:
+            trio.from_thread.run_sync(asked.set)
+            with pytest.raises(ConnectionClosed) as closed:
+                client.socket.recv(60)
+        assert (closed.value.rcvd.code, closed.value.rcvd.reason) == (frames.NOT_READ, "1")
+
+    asked = trio.Event()
+    async with trio.open_nursery() as nursery, server(tmp_path) as (address, _, _):
+        nursery.start_soon(trio.to_thread.run_sync, talk)
+        await asked.wait()
 
 
 def test_replies_come_in_any_order(host):

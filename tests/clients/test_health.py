@@ -16,6 +16,7 @@ from multiraft.ranges import Abort, connect, function
 from tests.clients.test_lost_replies import Proxy, read_message, told
 from tests.kv.hosts import RANGES, config
 from tests.ranges.hosts import add, pending, until
+from tests.transport.proxy import open_proxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -85,6 +86,22 @@ async def test_callers_with_short_deadlines_leave_a_hung_host(tmp_path, client):
                 with trio.move_on_after(0.2):
                     value = await db.get(b"a")
         assert value == b"1"
+
+
+async def test_a_write_without_a_key_waits_for_its_host_while_new_calls_leave_it(tmp_path):
+    async with (
+        store(tmp_path) as served,
+        open_proxy(served.http) as proxy,
+        Client([proxy.address, served.http], attempt_s=0.3, patience_s=60, retry_writes=False) as db,
+    ):
+        await db.put(b"a", b"first")
+        proxy.pause()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(db.put, b"a", b"slow")
+            await trio.sleep(0.6)
+            await db.put(b"a", b"new")
+            proxy.go_on()
+        assert await db.get(b"a") == b"slow"
 
 
 async def test_a_slow_call_stays_on_its_healthy_host(tmp_path):

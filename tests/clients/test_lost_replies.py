@@ -365,7 +365,7 @@ async def test_which_replies_leave_a_write_of_the_store_client_in_doubt(served):
 
 async def test_a_timeout_of_the_store_client_leaves_a_write_in_doubt(served):
     for fault, options in [
-        (HANGS, {"attempt_s": 0.2, "retry_writes": False}),
+        (HANGS, {"attempt_s": 0.2, "patience_s": 0.5, "retry_writes": False}),
         (HANGS, {"patience_s": 0.2, "retry_writes": False}),
         (HANGS, {"patience_s": 0.2}),
         (CLOSED, {"patience_s": 0.3}),

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import pytest
@@ -141,3 +142,37 @@ def test_a_restart_while_the_client_is_idle_leaves_no_doubt(tmp_path):
         wait_ready(host)
         time.sleep(1)
         assert cluster.propose(b"a", b"") == 2
+
+
+@pytest.mark.parametrize("way", ["websocket", "post"])
+def test_a_pause_and_a_stop_fail_no_proposal(tmp_path, monkeypatch, way):
+    def propose():
+        while not is_done:
+            results.append(cluster.propose(b"a", b""))
+
+    def progress():
+        before = len(results)
+        until(lambda: len(results) > before + 50 or any(each.done() for each in callers))
+
+    if way == "post":
+        monkeypatch.setattr(link, "SUBPROTOCOL", "refused")
+    results, is_done = [], False
+    with (
+        serve_hosts(tmp_path, 3) as hosts,
+        sync.connect_cluster(start_all(hosts, *TALLY), attempt_s=0.4, timeout_s=90) as cluster,
+        ThreadPoolExecutor(4) as pool,
+    ):
+        callers = [pool.submit(propose) for _ in range(4)]
+        try:
+            progress()
+            hosts[0].pause()
+            time.sleep(1)
+            hosts[0].go_on()
+            progress()
+            first = cluster._portal.remote.failover.hosts[0]
+            next(each for each in hosts if each.http == first).stop()
+            progress()
+        finally:
+            is_done = True
+        assert [each.exception() for each in callers] == [None] * 4
+        assert sorted(results) == [*range(1, cluster.query(b"a", b"a") + 1)]
