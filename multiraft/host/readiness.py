@@ -92,7 +92,9 @@ class Readiness:
     async def _hung(self) -> set[GroupId]:
         """Groups whose replay is stuck in one call. Waiting for them is of no use, as for stopped ones."""
         slow = filter(None, map(self._host.groups.get, self._in_one_call(self._patience_s)))
-        others = _other_hosts(each for each in slow if each.replay_to)
+        others = _other_hosts(
+            each for each in slow if each.replay_to or (each.catching_up and each.apply_queue)
+        )
         if not others:
             return set()
         await self._ask(others)

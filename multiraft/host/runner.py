@@ -27,6 +27,10 @@ STILL_S: Final = 1.0
 CPU_SAMPLE_PASSES: Final = 17
 """Reading the CPU clock is a system call. A prime, so that samples do not follow the cycle of a write."""
 
+LONG_PASS_S: Final = 0.02
+TURNS_AFTER_LONG_PASS: Final = 8
+"""Turns of the event loop between a long pass and the next. An HTTP request needs about as many."""
+
 log = get_logger("multiraft")
 
 
@@ -121,6 +125,8 @@ class Runner:
             if run_pass():
                 # Tasks that were woken, and the sockets, have their turn between two passes.
                 await trio.lowlevel.checkpoint()
+                if scheduler.last_pass_s >= LONG_PASS_S:
+                    await _let_others_run(scheduler)
             else:
                 await self._standby.wait()
             if scheduler.crowded:
@@ -169,3 +175,12 @@ class Runner:
             if scheduler.next_wake_at <= clock.now():  # else what woke it meanwhile has seen to that
                 scheduler.need_pass()
             await trio.lowlevel.checkpoint()
+
+
+async def _let_others_run(scheduler: Scheduler) -> None:
+    """Otherwise each step of a request would wait for a long pass. Busy tasks get a quarter of its time."""
+    until = scheduler.clock.now() + scheduler.last_pass_s / 4
+    for _ in range(TURNS_AFTER_LONG_PASS):
+        if scheduler.clock.now() >= until:
+            break
+        await trio.lowlevel.checkpoint()

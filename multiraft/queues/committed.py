@@ -82,7 +82,7 @@ class Committed:
     def restarted(self, groups: Iterable[Group]) -> None:
         """Groups found in the log: hold those that have something to apply."""
         for group in groups:
-            log = group.raft.log
+            log, group.catching_up = group.raft.log, True
             if log.last_index > log.applied and group.log.changed_at() <= log.applied:
                 group.replay_to = log.last_index
                 log.replaying = True

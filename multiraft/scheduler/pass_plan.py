@@ -43,16 +43,19 @@ class PassPlan:
 
     Attributes:
         seconds: For the next pass; its parts are bounded by multiples of it (`Scheduler.run_pass`).
+        last_s: What the last pass took.
     """
 
-    __slots__ = ("_most_s", "histogram", "seconds")
+    __slots__ = ("_most_s", "histogram", "last_s", "seconds")
 
     def __init__(self, max_pass_s: float) -> None:
         self.seconds = self._most_s = max_pass_s
+        self.last_s = 0.0
         self.histogram = Histogram()
 
     def took(self, seconds: float, groups: int) -> None:
         """A pass took so long, by the clock, on a host with so many groups."""
+        self.last_s = seconds
         self.histogram.add(seconds)
         most_s, rule = self._most_s, MANY if groups >= MANY_GROUPS else FEW
         if seconds > rule.long * most_s:

@@ -371,7 +371,7 @@ class Snapshots:
             # What was committed before goes first, so that no apply and no restore overlap.
             group.on_drained = partial(self.install, group, file, done)
             return
-        group.restoring = True
+        group.restoring = group.catching_up = True
 
         restored = partial(self._restored, group, file, done)
         self._access.run_apart(group.id, group.machine, partial(self._restore, group, file), restored)

@@ -49,6 +49,7 @@ class Load:
         self.order: list[object] = []
 
     def propose(self, group: Group, count: int, name: object = None) -> None:
+        group.piece_entries = max(group.piece_entries, count)  # as after earlier runs of this size
         for _ in range(count):
             group.proposals.queue(PAYLOAD, Told(self.order, name))
         group.host.mark_dirty(group)

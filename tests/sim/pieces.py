@@ -14,7 +14,7 @@ import pytest
 
 from multiraft.liveness import quiescence as rest
 from multiraft.liveness import session_changes
-from multiraft.queues import inbox
+from multiraft.queues import apply_job, inbox
 from multiraft.queues import log_batch as writes
 from multiraft.scheduler import apply, scheduler
 
@@ -24,6 +24,8 @@ LOOKS: Final = 3
 _ONE_AT_A_TIME: Final = (
     (apply, "PIECE_GROUPS"),
     (apply, "CLOCK_CHECK_ENTRIES"),
+    (apply_job, "GROWTH"),
+    (apply_job, "GROWTH_ENTRIES_MIN"),
     (inbox, "PIECE_MESSAGES"),
     (inbox, "PIECE_ROWS"),
     (session_changes, "PIECE_GROUPS"),

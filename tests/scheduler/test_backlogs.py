@@ -1,0 +1,181 @@
+"""A backlog reaches its machine in pieces that are sized by time, and by the bytes of their results."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from multiraft.interfaces import Machines
+from multiraft.messages import MessageType
+from multiraft.queues.apply_job import PIECE_RESULT_BYTES, PIECE_S, PIECE_S_MAX, WORKER_PIECE_S
+from tests.scheduler.bench_host import BenchHost
+from tests.scheduler.many import Nothing
+from tests.scheduler.test_apply_paths import send
+
+
+class Costly(Nothing):
+    """A proposal is its microseconds and a number, which is its result."""
+
+    def __init__(self, lab):
+        self.lab, self.blocking, self.got = lab, lab.blocking, []
+
+    def apply(self, entries):
+        costs, numbers = zip(*[map(int, entry.data.split()) for entry in entries], strict=True)
+        self.lab.host.time += self.lab.call_s + sum(costs) / 1e6
+        self.lab.calls.append((self, len(entries)))
+        self.got += numbers
+        return [*numbers]
+
+
+class Store(Machines):
+    def __init__(self, lab):
+        self.lab = lab
+
+    def __call__(self, _):
+        return Costly(self.lab)
+
+    @contextmanager
+    def batch(self):
+        yield
+        self.lab.batches += 1
+        self.lab.host.time += self.lab.batch_s
+
+
+class Lab:
+    call_s = batch_s = 0.0
+
+    def __init__(self, where="inline"):
+        self.where, self.blocking = where, where in ("worker", "pool")
+        self.calls, self.batches, self.longest_s = [], 0, 0.0
+        self.start(None)
+
+    def start(self, files):
+        machines = Store(self) if self.where == "shared" else lambda _: Costly(self)
+        self.host = BenchHost(files, machines, machine_threads=1 + (self.where == "pool"), election_ticks=999)
+
+    def work_off(self):
+        host = self.host
+        while True:
+            began, batches = host.time, self.batches
+            more = host.scheduler.run_pass() or host.writer.jobs or host.apply_executor.jobs
+            assert self.batches <= batches + 1
+            host.writer.sync()
+            host.apply_executor.run()
+            self.longest_s = max(self.longest_s, host.time - began)
+            if not more:
+                return
+
+
+def proposals(count, cost_us):
+    return [b"%d %d" % (cost_us, number) for number in range(count)]
+
+
+@pytest.mark.parametrize("where", ["inline", "shared", "worker", "pool"])
+@pytest.mark.parametrize("history", [0, 1, 8])
+def test_one_large_run_is_applied_in_short_pieces_and_every_caller_gets_its_result(where, history):
+    lab = Lab(where)
+    group = lab.host.create()
+    for _ in range(3):
+        lab.host.propose(group, *proposals(history, 0))
+        lab.work_off()
+    answers = lab.host.propose(group, *proposals(2000, 1000))
+    lab.work_off()
+    assert [each.value for each in answers] == group.machine.got[3 * history :] == [*range(2000)]
+    assert lab.longest_s < 2 * (WORKER_PIECE_S if lab.blocking else PIECE_S)
+    assert len(lab.calls) < 120
+    assert (group.proposals.held_bytes, group.raft.uncommitted_bytes, group.raft.log._applying_bytes) == (
+        0,
+    ) * 3
+
+
+@pytest.mark.parametrize("where", ["inline", "shared"])
+@pytest.mark.parametrize(("groups", "entries"), [(200, 1), (20, 30)])
+def test_groups_with_slow_entries_take_turns_in_short_passes(where, groups, entries):
+    lab = Lab(where)
+    for group in [lab.host.create(id_) for id_ in range(1, groups + 1)]:
+        lab.host.propose(group, *proposals(entries, 10_000))
+    lab.work_off()
+    assert sum(count for _, count in lab.calls) == groups * entries
+    machines = [machine for machine, _ in lab.calls[: 5 * groups]]
+    assert machines == [*dict.fromkeys(machines)] * min(entries, 5)
+    assert lab.longest_s < 3 * PIECE_S
+
+
+@pytest.mark.parametrize("where", ["inline", "worker"])
+@pytest.mark.parametrize("call_s", [0, 0.03, 0.5])
+def test_cheap_entries_get_large_pieces_whatever_a_call_costs(where, call_s):
+    lab = Lab(where)
+    group = lab.host.create()
+    lab.host.propose(group, *proposals(100, 1))
+    lab.work_off()
+    lab.call_s, lab.calls = call_s, []
+    lab.host.propose(group, *proposals(10_000, 1))
+    lab.work_off()
+    assert len(lab.calls) <= 15
+
+
+def test_a_slow_commit_of_the_shared_store_is_spread_over_more_entries():
+    lab = Lab("shared")
+    group, lab.batch_s = lab.host.create(), 0.05
+    lab.host.propose(group, *proposals(2000, 1000))
+    lab.work_off()
+    assert lab.batches < 30
+    assert lab.longest_s < lab.batch_s + 1.1 * PIECE_S_MAX
+
+
+@pytest.mark.parametrize("source", ["replay", "leader"])
+def test_a_restarted_replica_is_caught_up_once_it_has_applied_its_backlog(source):
+    lab = Lab()
+    group, backlog = lab.host.create(hosts=3), proposals(1000, 1000)
+    send(lab.host, group, backlog if source == "replay" else [b"0 0"])
+    lab.start(lab.host.power_cut())
+    host, group = lab.host, lab.host.scheduler.groups[7]
+    send(host, group, *[backlog] * (source == "leader"), commits=False)
+    place = {"index": group.raft.last_index, "log_term": 2}
+    host.hear(group, 2, MessageType.APP, term=2, commit=group.raft.last_index, **place)
+    while group.applied < group.raft.last_index:
+        assert not group.caught_up
+        began = host.time
+        host.scheduler.run_pass()
+        assert host.time - began < 2 * PIECE_S
+    assert group.caught_up
+
+    send(host, group, backlog, commits=False)
+    host.hear(group, 2, MessageType.HEARTBEAT, term=2, commit=group.raft.last_index)
+    host.scheduler.run_pass()
+    assert group.apply_queue
+    assert group.caught_up, "load alone makes no host unready"
+
+
+class Replies:
+    """Each result counts for 1 MiB, unless it is 0."""
+
+    full = False
+
+    def size_of(self, results):
+        return sum(map(bool, results)) << 20
+
+    def is_full(self):
+        return self.full
+
+
+@pytest.mark.parametrize("where", ["inline", "shared", "worker", "pool"])
+def test_large_results_come_a_few_at_a_time_and_wait_for_clients_but_not_for_ever(where):
+    lab = Lab(where)
+    host, piece = lab.host, 1 + (PIECE_RESULT_BYTES >> 20)
+    replies = host.scheduler.replies = Replies()
+    *large, small = (host.create(id_) for id_ in (7, 8, 9))
+    replies.full = True
+    for group in large:
+        host.propose(group, *[b"0 1"] * 100)
+    host.propose(small, *[b"0 0"] * 100)
+    host.settle()
+    assert [len(group.machine.got) for group in (*large, small)] == [1, 1, 100]
+    for _ in range(4):
+        host.time += 1.001 * host.config.tick_interval_s
+        host.settle()
+    assert [len(group.machine.got) for group in large] == [1 + 2 * piece] * 2
+    replies.full = False
+    host.tick()
+    host.settle()
+    assert [len(group.machine.got) for group in large] == [100, 100]
+    assert max(count for machine, count in lab.calls if machine is not small.machine) == piece
