@@ -7,7 +7,8 @@ shares cannot deadlock.
    does not fit is refused.
 2. *Running*: a complete request, with the copies that decoding and proposing make. It waits for its turn.
 3. *Replies* that the client has not read yet. A read whose reply does not fit drops it, waits and reads
-   again, so waiting costs no memory.
+   again, so waiting costs no memory. A write cannot, so its reply is held, and groups with large results
+   apply more slowly.
 
 In every stage small requests always pass, and large ones leave space for those of ordinary size.
 """
@@ -48,6 +49,8 @@ BUSY: Final = "the host is busy with large requests and replies; try again"
 class MemoryBudget:
     def __init__(self) -> None:
         self.held = 0
+        self.unread = 0
+        """The part of `held` that is replies: small ones, and those of writes that found no space."""
         self.running = Pool()
         self.replies = Pool()
 

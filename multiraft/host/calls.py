@@ -176,6 +176,8 @@ class Calls:
         """Calls of other hosts that are worked on here, by host id and number: their share and owner."""
         self._sending: dict[str, int] = {}
         """By address, how many words wait for a link or for room in it."""
+        self.late_bytes = 0
+        """Of the answers among them."""
         self._lines = Limiter(share=1)
         self._links_changed = trio.lowlevel.ParkingLot()
         self._frames = CallFrames(questions)
@@ -484,9 +486,11 @@ class Calls:
 
     async def _give_late(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes) -> None:
         _, owner = self._at_work.get(place, (None, None))
+        self.late_bytes += len(answer)
         try:
             await self._give(peer.address, [place[-1], kind, answer], owner)
         finally:
+            self.late_bytes -= len(answer)
             self._done(place)
 
     def _done(self, place: tuple[int, int]) -> None:

@@ -267,12 +267,14 @@ class Connection:
         try:
             self._hold(len(reply), force=self._backlog + len(reply) <= BATCH_BYTES)
             self._backlog += len(reply)
+            self._memory.unread += len(reply)
         except ProposalDropped:
             self._scope.cancel()
 
     def _release(self, reservations: list[Reservation], backlog: int) -> None:
         self._drop(backlog)
         self._backlog -= backlog
+        self._memory.unread -= backlog
         while reservations:
             self._replies.release(reservations.pop())
 

@@ -27,6 +27,7 @@ from multiraft.remote.messages import Greet, Message, Ping
 from multiraft.served.base import CLIENT, COMMON, WAIT_BYTES, BaseService
 from multiraft.served.connection import TASK_BYTES
 from multiraft.served.hints import Guide
+from multiraft.served.results import ResultBudget
 from multiraft.served.routes import add_routes, refuse_other_clusters
 
 LOGGED_KEY_BYTES: Final = 200
@@ -53,6 +54,7 @@ async def serving_cluster(
         add_routes(app, wire.CLUSTER_PATH, service, refusal)
         refuse_other_clusters(app, node.identity, dict)
         app.send_away = service.send_away
+        ResultBudget(node.cluster.host, app.memory).attach()
         try:
             yield
         finally:

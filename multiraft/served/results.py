@@ -1,0 +1,30 @@
+"""Counts the results of `apply` towards the memory for replies.
+
+A proposal's result cannot be built again later, as a query's can. So while the budget is spent, it is the
+group that waits: see `Applier.tick`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from multiraft.admin.memory import POOL_BYTES, MemoryBudget
+from multiraft.cluster.machine.answers import estimated_bytes
+from multiraft.host.host import Host
+
+
+class ResultBudget:
+    """Implements `Replies`."""
+
+    def __init__(self, host: Host, memory: MemoryBudget) -> None:
+        self._scheduler, self._calls, self._memory = host._scheduler, host._calls, memory
+
+    def attach(self) -> None:
+        """For as long as the host is open."""
+        self._scheduler.replies = self
+
+    def size_of(self, results: Sequence[object]) -> int:
+        return sum([estimated_bytes(each) for each in results if each is not None])
+
+    def is_full(self) -> bool:
+        return self._memory.replies.used + self._memory.unread + self._calls.late_bytes >= POOL_BYTES
