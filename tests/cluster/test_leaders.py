@@ -1,10 +1,12 @@
 """Members that are dead, paused or cut off do not disturb their leader. On simulated hosts."""
 
+import attrs
 import pytest
 import trio
 
-from multiraft import TransferFailed
+from multiraft import Group, TransferFailed
 from multiraft.cluster.machine.standing import leads
+from multiraft.types import DIRECTORY
 from tests.cluster.tenant_fleet import revive
 from tests.cluster.test_any_key import until
 from tests.cluster.word_fleet import kill, move, start
@@ -82,3 +84,36 @@ async def test_a_member_that_hears_nobody_asks_first_and_raises_no_term(fleet):
     assert await deaf.node.query(b"a", "word") == 3
     assert {group_of(each).status().term for each in fleet.hosts} == {term}
     assert leads(group_of(leader))
+
+
+@pytest.mark.parametrize("end", ["caught up", "stuck"])
+@simulated
+async def test_the_planner_gives_no_leaders_to_a_restarted_host_with_a_backlog(fleet, monkeypatch, end):
+    """Applying takes no simulated time, so a replica only seems to be behind, and to advance."""
+
+    def led():
+        return sum(leads(each) for each in host.node.host.groups.values() if each.id != DIRECTORY)
+
+    def has_caught_up(group):
+        is_held = is_behind and group.host.config.listen == listen and group.id != DIRECTORY
+        return not is_held and real.__get__(group)
+
+    is_behind, real = False, Group.caught_up
+    other, _, host = await start(fleet, 3, boundaries=[bytes([each]) for each in b"bcdefghijkl"])
+    for each in fleet.hosts:
+        kill(each)
+        each.config = attrs.evolve(each.config, balance_leaders=True)
+        await revive(each)
+    await until(lambda: led() >= 3)
+    listen = host.node.host.config.listen
+    kill(host)
+    await trio.sleep(6 * ELECTION_S)
+    is_behind = True
+    monkeypatch.setattr(Group, "caught_up", property(has_caught_up))
+    await revive(host)
+    for _ in range(30):
+        await other.node.propose(b"a", b"word")
+        await trio.sleep(1)
+        assert led() == 0
+    is_behind = end == "stuck"
+    await until(lambda: led() > 0)

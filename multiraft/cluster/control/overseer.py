@@ -79,6 +79,8 @@ MOVING_SHARE: Final = 4
 """But so many times as long as planning took, up to `PLAN_S`."""
 AGAIN_S: Final = 0.25
 """Before a report is sent again that did not reach the directory's leader."""
+STUCK_S: Final = 5.0
+"""Replicas that have applied nothing for this long no longer keep leaders from their restarted host."""
 CALL_S: Final = 5.0
 """How long a report, or the handing over of a leader, may take."""
 HANDED_MAX: Final = 32
@@ -152,6 +154,8 @@ class Overseer:
         """Copies that were left to be moved after the last plan."""
         self.starting = False
         """The program does not answer for its groups yet: others are to lead them."""
+        self._catch_up: tuple[int, float] | None = -1, inf
+        """The sum of the applied indexes of replicas that are behind since the start, and when it changed."""
         self._loads = Loads(self._host)
         self._verdicts = Verdicts(self._host)
         self._timings = self._host.timings()
@@ -266,9 +270,22 @@ class Overseer:
             self._splitter.hear(answer[0])
         return bool(answer)
 
+    def _has_caught_up(self) -> bool:
+        """Whether the backlog from before the start is applied, or is stuck. Leaders would wait behind it."""
+        if self._catch_up is not None:
+            found = (each for each in self._host.groups.values() if each.catching_up and each.failed is None)
+            behind, now = [each.applied for each in found if not each.caught_up], trio.current_time()
+            if sum(behind) != self._catch_up[0]:
+                self._catch_up = sum(behind), now
+            if not behind or now >= self._catch_up[1] + STUCK_S:
+                self._catch_up = None
+        return self._catch_up is None
+
     async def _made(self, number: int, directory: Group) -> Report:
         heard = {self._number_at(address) for address in await self._host.heard()}
-        not_ready = self._host.disk_full or (None if directory.caught_up else BEHIND)
+        not_ready = self._host.disk_full or (
+            None if directory.caught_up and self._has_caught_up() else BEHIND
+        )
         if self.starting or self._host.is_closing:
             not_ready = STARTING if self.starting else CLOSING
         elif not_ready is None:
