@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from multiraft.liveness import slowness
 from multiraft.testing.simulator.world import Violation
+from tests.sim.cluster import Cluster
 from tests.sim.mutants import replaced
+from tests.sim.plan import draw_plan
 from tests.sim.stage import Stage
 
 pytestmark = pytest.mark.slow
@@ -167,6 +170,15 @@ def test_hosts_of_an_earlier_release_do_not_count_as_faster():
     stage.set_syncs(0.3, stage.hosts[0])
     stage.stays(15)
     assert [*stage.reported(stage.hosts[0])] == [stage.hosts[0].address]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_invariants_hold_and_service_returns_with_a_slow_host_among_other_faults(seed, caplog):
+    plan = attrs.evolve(draw_plan(seed), faults=("break", "transfer"), hosts=3, sync_s=0.002, fault_s=10.0)
+    cluster = Cluster(plan)
+    cluster.hosts[0].disk_factor = 50
+    cluster.run()  # raises Violation
+    assert "much slower than its peers" in caplog.text
 
 
 def test_busy_hosts_are_not_slow_beside_idle_or_empty_ones():
