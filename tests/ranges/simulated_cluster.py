@@ -1,7 +1,7 @@
 """Simulated clusters without random faults, for tests that inject their own."""
 
 import inspect
-from functools import wraps
+from functools import partial, wraps
 
 import attrs
 import pytest
@@ -96,8 +96,9 @@ def intercept(process, name, hook):
     host = process.node.host
     real_call, real_start = host.call, host.start_call
 
-    def call(*request):
-        return hook(lambda: real_call(*request)) if request[1] == name else real_call(*request)
+    def call(*request, **options):
+        send = partial(real_call, *request, **options)
+        return hook(send) if request[1] == name else send()
 
     async def finish(later, request):
         result = await outcome_of(call(*request))
