@@ -98,3 +98,8 @@ def poison(_):
 
 def malformed(_):
     return b"malformed"
+
+
+class LargeResults(Tally):
+    def apply(self, entries):
+        return [b"x" * int(entry.data) for entry in entries]

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from multiraft import Group, sync
+from multiraft.cluster import connect_cluster
 from multiraft.cluster.machine import answers
 from multiraft.cluster.machine.answers import (
     BUDGET_BYTES,
@@ -18,6 +19,7 @@ from multiraft.cluster.machine.answers import (
     estimated_bytes,
 )
 from tests.processes.launcher import serve_hosts
+from tests.processes.memory import peak_mib, start_peak
 from tests.served.hosts import start_all
 from tests.served.machines import Tally, Verbose
 from tests.served.test_range_api import filled
@@ -140,3 +142,19 @@ def test_a_host_builds_few_large_answers_at_once_for_its_clients(tmp_path):
         with sync.connect_cluster(addresses, attempt_s=60) as cluster, ThreadPoolExecutor(16) as pool:
             alive = [*pool.map(lambda size: cluster.query(b"", size)[0], [BUDGET_BYTES] * 16)]
     assert max(alive) <= 2 + SLACK
+
+
+@pytest.mark.slow
+async def test_a_host_holds_only_a_part_of_many_large_results(tmp_path):
+    async def propose():
+        sizes.append(len(await cluster.propose(b"", b"%d" % (1 << 20))))
+
+    sizes = []
+    with serve_hosts(tmp_path, 1) as hosts:
+        addresses = start_all(hosts, "--machines", "tests.served.machines:LargeResults")
+        before_mib = start_peak(hosts[0].child.pid)
+        async with connect_cluster(addresses, attempt_s=60) as cluster, trio.open_nursery() as nursery:
+            for _ in range(400):
+                nursery.start_soon(propose)
+        assert peak_mib(hosts[0].child.pid) < before_mib + 300
+    assert sizes == [1 << 20] * 400
