@@ -3,7 +3,7 @@
 Each group has a *first voter*, by its id and its members alone, so those of many groups are spread evenly.
 It stands first when the group is made (elections.py). When it was away, or lost the leadership, it asks
 for it. The member asks its leader, and not the other way round, because only its own host knows whether it is
-ready to lead: its state machine is up to date, and the host has been up for a while.
+ready to lead: its state machines are up to date, and the host has been up for a while.
 
 A group that was split off goes to its first voter as well. Who divides a group leads both halves at first,
 and would else lead all that comes of a store which begins with one group.
@@ -117,7 +117,7 @@ class LeaderBalance:
         self._ticks += 1
         if not self._missed or self._ticks < self._settled_at:
             return []
-        if not self._round:
+        if not self._round and not any(map(_has_backlog, self._ours)):
             self._round = list(self._missed)
         asking = []
         for _ in range(min(ASKS_TICK, len(self._round))):
@@ -177,6 +177,15 @@ class LeaderBalance:
             and raft.last_index - progress.match <= LAG_ENTRIES_MAX
             and not (raft.lead_transferee or raft.changing or raft.settling or group.proposals.changes)
         )
+
+
+def _has_backlog(group: Group) -> bool:
+    """Whether it works off what a restart left, in a thread where new leaders would wait behind it."""
+    return (
+        group.catching_up
+        and group.raft.log.committed > group.applied + group.piece_entries
+        and not (group.failed or group.restoring or group.host.pool.takes(group.machine))
+    )
 
 
 def first_voter(group: Group, without: MemberId = NO_MEMBER) -> MemberId | None:

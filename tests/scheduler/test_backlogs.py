@@ -5,6 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from multiraft.interfaces import Machines
+from multiraft.liveness.leader_balance import SETTLE_TIMEOUTS
 from multiraft.messages import MessageType
 from multiraft.queues.apply_job import PIECE_RESULT_BYTES, PIECE_S, PIECE_S_MAX, WORKER_PIECE_S
 from tests.scheduler.bench_host import BenchHost
@@ -179,3 +180,28 @@ def test_large_results_come_a_few_at_a_time_and_wait_for_clients_but_not_for_eve
     host.settle()
     assert [len(group.machine.got) for group in large] == [100, 100]
     assert max(count for machine, count in lab.calls if machine is not small.machine) == piece
+
+
+@pytest.mark.parametrize("where", ["worker", "pool"])
+def test_a_restarted_host_asks_for_no_leadership_that_would_wait_behind_a_backlog(where):
+    lab = Lab(where)
+    behind, idle = lab.host.create(7, hosts=3), lab.host.create(9, hosts=3)
+    send(lab.host, behind, proposals(1000, 1000))
+    lab.start(lab.host.power_cut())
+    host, balance = lab.host, lab.host.scheduler._balance
+    behind, idle = host.scheduler.groups[7], host.scheduler.groups[9]
+    send(host, idle, [b"0 0"])
+    place = {"index": behind.raft.last_index, "log_term": 2}
+    host.hear(behind, 2, MessageType.APP, term=2, commit=behind.raft.last_index, **place)
+    host.passes()
+
+    def asking():
+        idle.attached_to = "its leader's host"
+        groups = {group for _ in range(3 * SETTLE_TIMEOUTS * 999) for group in balance.tick()}
+        idle.attached_to = None
+        return groups
+
+    assert idle.caught_up
+    assert asking() == ({idle} if where == "pool" else set())
+    lab.work_off()
+    assert asking() == (set() if where == "pool" else {idle})
