@@ -7,6 +7,9 @@ a durable file at or above it whose entries, up to the newest, are still in the 
 
 Durable machines are their own file: `sync`, then the compaction record. A file is written only for members
 that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
+
+An *early* snapshot only shortens the replay of a slow machine after a restart. It is a file without a
+compaction record, as a crash between the two leaves it. So the log is cut no sooner than without it.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from heapq import nlargest
 
 import attrs
 
@@ -28,7 +32,7 @@ from multiraft.errors import (
     StorageFull,
 )
 from multiraft.events import SnapshotTaken
-from multiraft.groups.contract import applied_of, restore
+from multiraft.groups.contract import applied_of, inner, may_be_durable, misgiving, restore
 from multiraft.groups.group import Group
 from multiraft.groups.guard import WRITING, failure_in
 from multiraft.groups.halves import HALF_INDEX
@@ -37,6 +41,7 @@ from multiraft.groups.machine_pool import Done
 from multiraft.groups.members import Change
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
+from multiraft.groups.tally import SLOW_ENTRY_S
 from multiraft.interfaces import GroupLog, SnapshotFile, SnapshotStore, StateMachine
 from multiraft.membership.splits import Splits
 from multiraft.messages import Snapshot
@@ -64,6 +69,14 @@ WORTH_BYTES = 1 << 20
 
 ENTRY_OVERHEAD_BYTES = 32
 """Added to each entry when the log is compared with a snapshot, so that tiny entries do not pile up."""
+
+REPLAY_S = 3.0
+"""A host takes early snapshots while its slow machines would need longer than this to replay their logs."""
+EARLY_MAX = 16
+"""Early snapshots per election timeout."""
+EARLY_SAVES_S = 0.1
+EARLY_BYTES_PER_S = 4 << 20
+"""An early snapshot must save `EARLY_SAVES_S`, and a second for so many bytes: many times what it costs."""
 
 _DEFAULTS = attrs.fields(HostConfig)
 
@@ -114,7 +127,11 @@ class Snapshots:
         self._pinned: dict[Group, list[str]] = {}
         """Paths of received files that are not installed yet."""
         self._transferred: dict[Group, set[str]] = {}
-        """Paths of a durable machine's files that exist only for a transfer. They go once outdated."""
+        """Paths of early files, and of a durable machine's files for a transfer. They go once outdated."""
+        self._early: set[Group] = set()
+        """Groups whose snapshot is queued or being written, and wanted only as an early one."""
+        self._regular_bytes: dict[Group, int] = {}
+        """For groups whose newest file is early: the size of the last regular one."""
         self._reserves: dict[Group, tuple[Work, int]] = {}
         """States from before splits, and the ticks at which they were captured."""
         self.taken = 0
@@ -136,7 +153,7 @@ class Snapshots:
         if (
             file is None
             or group.machine.snapshot_on_demand
-            or written + entries * ENTRY_OVERHEAD_BYTES >= file.file_bytes
+            or written + entries * ENTRY_OVERHEAD_BYTES >= self._regular_bytes.get(group, file.file_bytes)
             or entries >= group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
             or written >= group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
         ):
@@ -146,6 +163,20 @@ class Snapshots:
         """The group applied as much since its last snapshot as may be between two, or holds up the log."""
         if group.applied > group.snapshot_index:
             self._enqueue(group)
+
+    def shorten_replay(self) -> None:
+        """Take early snapshots of the groups that would take longest to replay, if all together take long."""
+        host, seconds = self._host, self._host.tally.slow_apply_s
+        if len(self._early) >= EARLY_MAX or host.disk_full or sum(seconds.values()) < REPLAY_S:
+            return
+        for id_ in nlargest(EARLY_MAX, seconds, key=seconds.__getitem__):
+            group = host.groups.get(id_)
+            if group is None or not _may_be_early(group):
+                del seconds[id_]
+            elif group not in self._writing and group not in self._queue and _saves_time(group, seconds[id_]):
+                self._early.add(group)
+                self._queue[group] = None
+        self.start()
 
     def make_room(self, group: Group) -> None:
         """The disk is full: drop all of the group's log that its state, once durable, can do without."""
@@ -186,6 +217,7 @@ class Snapshots:
         self._enqueue(group)
 
     def _enqueue(self, group: Group) -> None:
+        self._early.discard(group)
         if group in self._writing or group in self._queue:
             return  # waiters that came too late for the capture under way get the next one
         self._queue[group] = None
@@ -204,13 +236,15 @@ class Snapshots:
                 self._sync(group, partial(self._synced, group, capture, stands, group.bytes_since_snapshot))
             return
         self._files_wanted.discard(group)
+        self._host.tally.slow_apply_s.pop(group.id, None)
         file = group.snapshot_file
         if file is not None and file.snapshot.index >= capture.index:
             self._take_waiters(group)
             self._written(group, file, None)
             return
         self._take_waiters(group)
-        _count_anew(group)
+        if group not in self._early:
+            _count_anew(group)
         self._write(work)
 
     def _sync(self, group: Group, done: Done) -> None:
@@ -316,7 +350,7 @@ class Snapshots:
                 self._host.need_pass()
 
     def _compacted(self, group: Group) -> None:
-        """The compaction record is durable: older files may go."""
+        """The compaction record, or an early file, is durable: older files may go."""
         if group.failed is not None:
             return
         keep = 0 if self._host.disk_full else self._host.config.max_snapshot_files
@@ -361,6 +395,8 @@ class Snapshots:
         """The group stopped: nothing is captured or installed in it any more."""
         self._pinned.pop(group, None)
         self._transferred.pop(group, None)
+        self._early.discard(group)
+        self._regular_bytes.pop(group, None)
         self._reserves.pop(group, None)
         self._look_again.pop(group, None)
         self._queue.pop(group, None)
@@ -403,6 +439,8 @@ class Snapshots:
             self._transferred.setdefault(group, set()).add(file.path)
         group.machine_at = group.applied = file.snapshot.index
         group.snapshot_index = file.snapshot.index
+        self._regular_bytes.pop(group, None)
+        self._host.tally.slow_apply_s.pop(group.id, None)
         _count_anew(group)
         if group.asked_snapshot:
             self._committed.want_capture(group)
@@ -454,6 +492,7 @@ class Snapshots:
         self._done(group)
 
     def _done(self, group: Group) -> None:
+        self._early.discard(group)
         self._writing.pop(group, None)
         if group.failed is None and (group.capture_waiters or group in self._files_wanted):
             self._queue[group] = None
@@ -487,16 +526,27 @@ class Snapshots:
         return failure
 
     def _installed(self, group: Group, file: SnapshotFile) -> None:
-        if group.failed is not None or (
-            group.snapshot_file is not None and group.snapshot_file.snapshot.index >= file.snapshot.index
-        ):
+        known = group.snapshot_file
+        if group.failed is not None:
+            return
+        if known is file:  # an early one has no compaction record yet
+            if group in self._early or group.snapshot_index >= file.snapshot.index:
+                return
+            _count_anew(group)
+        elif known is not None and known.snapshot.index >= file.snapshot.index:
             return
         if file.snapshot.index < group.raft.first_index - 1:
             return  # raft took a newer one from the leader meanwhile, which is being installed
-        self.taken += 1
+        self.taken += known is not file
+        group.snapshot_file = file
+        if group in self._early:
+            self._regular_bytes.setdefault(group, 0 if known is None else known.file_bytes)
+            self._transferred.setdefault(group, set()).add(file.path)
+            self._compacted(group)
+            return
         if self._events.on:
             self._events.emit(SnapshotTaken(group.id, file.snapshot.index, file.file_bytes))
-        group.snapshot_file = file
+        self._regular_bytes.pop(group, None)
         group.snapshot_index = file.snapshot.index
         self._cut(group, file.snapshot, file.snapshot.index)
 
@@ -520,6 +570,31 @@ def _while_here(group: Group, chunks: Iterable[bytes]) -> Iterator[bytes]:
         if group.host.groups.get(group.id) is not group:
             raise _Unwanted
         yield chunk
+
+
+def _may_be_early(group: Group) -> bool:
+    """Whether a restart replays the log, the machine has snapshots, and their intervals are the defaults."""
+    machine = group.machine
+    return (
+        group.failed is None
+        and not may_be_durable(machine)
+        and misgiving(machine) is None
+        and getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
+        and group.snapshot_interval_entries == _DEFAULTS.snapshot_interval_entries.default
+        and group.snapshot_interval_bytes == _DEFAULTS.snapshot_interval_bytes.default
+        and group.host.config.max_snapshot_files > 0  # or it would replace a file that a program asked for
+    )
+
+
+def _saves_time(group: Group, replay_s: float) -> bool:
+    """Whether an early snapshot is worth its cost. It must not replace a file that a member is getting."""
+    file = group.snapshot_file
+    index, size = (group.snapshot_index, 0) if file is None else (file.snapshot.index, file.file_bytes)
+    return (
+        0 < (group.applied - index) * SLOW_ENTRY_S < replay_s
+        and replay_s >= EARLY_SAVES_S + size / EARLY_BYTES_PER_S
+        and all(each.state is not ProgressState.SNAPSHOT for each in group.raft.progress.values())
+    )
 
 
 def _lacks_quorum(group: Group) -> bool:
