@@ -86,9 +86,14 @@ async def test_a_member_that_hears_nobody_asks_first_and_raises_no_term(fleet):
     assert leads(group_of(leader))
 
 
-@pytest.mark.parametrize("end", ["caught up", "stuck"])
+@pytest.mark.parametrize(
+    ("end", "down_s"),
+    [("stuck", 6 * ELECTION_S), *(("caught up", each * ELECTION_S) for each in (3, 4, 5, 6))],
+)
 @simulated
-async def test_the_planner_gives_no_leaders_to_a_restarted_host_with_a_backlog(fleet, monkeypatch, end):
+async def test_the_planner_gives_no_leaders_to_a_restarted_host_with_a_backlog(
+    fleet, monkeypatch, end, down_s
+):
     """Applying takes no simulated time, so a replica only seems to be behind, and to advance."""
 
     def led():
@@ -107,7 +112,7 @@ async def test_the_planner_gives_no_leaders_to_a_restarted_host_with_a_backlog(f
     await until(lambda: led() >= 3)
     listen = host.node.host.config.listen
     kill(host)
-    await trio.sleep(6 * ELECTION_S)
+    await trio.sleep(down_s)
     is_behind = True
     monkeypatch.setattr(Group, "caught_up", property(has_caught_up))
     await revive(host)

@@ -257,6 +257,8 @@ class Overseer:
             return False
         report = await self._made(own.number, group)
         if leader.id == group.member_id:
+            if self._presence is not None:
+                self._presence.lost(report.misses)
             return self._take(self._hear(report))
         return await self._send(report, leader.address)
 
@@ -499,7 +501,8 @@ class Overseer:
                     self._router.answered(group, source.address, source.address)
                 begins_at = pace.next_at if paced else trio.current_time() + MOVING_S * handed / leaders_max
                 verb = FOLLOW if group in made.followed else LEAD
-                nursery.start_soon(self._hand_over, group, member, begins_at, verb)
+                ready_host = host if hosts[host].ready else None
+                nursery.start_soon(self._hand_over, group, member, begins_at, verb, ready_host)
                 handed += 1
                 if paced:
                     pace.began(1)
@@ -532,9 +535,17 @@ class Overseer:
             return min(copies, PLANNED_MAX), self._copies_pace.room
         return PLANNED_MAX, ROOM_MAX
 
-    async def _hand_over(self, group: GroupId, member: MemberId, begins_at: float, verb: str) -> None:
+    async def _hand_over(
+        self, group: GroupId, member: MemberId, begins_at: float, verb: str, ready_host: int | None
+    ) -> None:
+        """`ready_host`: the member's, if the plan took it for ready. It may have stopped since."""
         await trio.sleep_until(begins_at)
         async with self._places:
+            if ready_host is not None and self._presence is not None:
+                self._presence.lost(self._misses())
+                if self._presence.not_ready(ready_host, trio.current_time()) is not None:
+                    self._handed.pop(group, None)
+                    return
             with trio.move_on_after(CALL_S):
                 try:
                     await self._router.at_group(group, verb, member, again=True)

@@ -49,6 +49,8 @@ SMALL_AGAIN: Final = 1.1
 REFUSAL_S: Final = 86_400.0
 """How long a refused merge is remembered once no host has both ranges. Asking again costs moves."""
 
+LOST: Final = "it has not reported since it was unreachable"
+"""See `Presence.lost`."""
 STARTING: Final = "it is starting"
 CLOSING: Final = "it is closing"
 BEHIND: Final = "its table is not that of now"
@@ -204,6 +206,12 @@ class Presence:
                 self._heard[number] = now
         self._asked[report.number] = sum(report.leads.values()) + sum(report.reads.values())
 
+    def lost(self, numbers: Iterable[int]) -> None:
+        """These hosts are unreachable just now. They may come back as new processes, with a backlog."""
+        for number in numbers:
+            if (report := self.reports.get(number)) is not None and report.not_ready is None:
+                self.reports[number] = attrs.evolve(report, not_ready=LOST)
+
     def _is_stopped(self, number: int) -> bool:
         report = self.reports.get(number)
         return report is not None and (report.not_ready or "").startswith(STOPPED)
@@ -342,7 +350,7 @@ class Presence:
         report = self.reports.get(number)
         if report is None or number in self.silent or now < self._steady_at.get(number, now):
             return Burden.NONE
-        if report.not_ready is None or report.not_ready in (STARTING, CLOSING, BEHIND):
+        if report.not_ready is None or report.not_ready in (LOST, STARTING, CLOSING, BEHIND):
             return Burden.NONE
         return (
             Burden.STRAINED if self.is_slow(number) or report.not_ready.startswith(FILLING) else Burden.FULL

@@ -136,9 +136,7 @@ async def test_only_a_group_that_has_a_leader_is_handed_over(
     router.answered = lambda *_: None
     presence.hear(Report(1, None, (), {99: 0.0} | ({GROUP: 0.0} if is_led else {})), trio.current_time())
     planning = planner_of(router, [Plan({}, {GROUP: 2, 99: 2}, Counter())], monkeypatch)
-    nursery: Any = SimpleNamespace(
-        start_soon=lambda _, group, member, __, _verb: handed.append((group, member))
-    )
+    nursery: Any = SimpleNamespace(start_soon=lambda _, group, member, *__: handed.append((group, member)))
     await planning._plan(nursery, presence, router.table, Settings())
     assert handed == ([(GROUP, 2)] if is_led else [])
     assert planning._leaders_pace.next_at <= trio.current_time(), "without clients that is no debt"
