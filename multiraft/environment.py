@@ -74,6 +74,9 @@ class PassRunner(Protocol):
     def wake(self) -> None:
         """Call `run_pass` soon. May be called at any time in the host's thread."""
 
+    def wake_in(self, seconds: float) -> None:
+        """Call `Scheduler.need_pass` so much later. A further call may replace this one."""
+
     def fail(self, error: MultiraftError) -> None:
         """Stop the host: it cannot go on. Called once."""
 

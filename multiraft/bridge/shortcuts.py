@@ -23,6 +23,10 @@ class _OnlyResult:
     def __init__(self, waiter: Waiter) -> None:
         self._waiter = waiter
 
+    @property
+    def listening(self) -> bool:
+        return bool(getattr(self._waiter, "listening", True))
+
     def resolve(self, results: Any) -> None:
         self._waiter.resolve(results[0])
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
@@ -49,6 +49,8 @@ from multiraft.errors import (
     MembershipRejected,
     NoLeader,
 )
+from multiraft.groups.admission import Ticket
+from multiraft.groups.admitted import admitted
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.asking import try_call
@@ -113,8 +115,13 @@ class Cluster(Joining):
         check_bytes(data, "a proposal")
         if idempotency_key is not None:
             self._check_program("propose")
-            return await propose_once(self.router, key, data, idempotency_key)
-        return await propose_one(self.router, key, data)
+        with await self._admitted(key):
+            if idempotency_key is not None:
+                return await propose_once(self.router, key, data, idempotency_key)
+            return await propose_one(self.router, key, data)
+
+    def _admitted(self, key: bytes, count: int = 1) -> Awaitable[Ticket]:
+        return admitted(self.host._scheduler.admission, self.router.ranges.find(key).group, count)
 
     async def propose_many(self, proposals: Sequence[tuple[bytes, bytes]]) -> list[Any]:
         """Propose several `(key, data)` pairs and return their results in order.
@@ -128,7 +135,8 @@ class Cluster(Joining):
 
         async def of_key(key: bytes) -> None:
             data = [pairs[place][1] for place in places[key]]
-            applied = await propose_in_order(self.router, key, data)
+            with await self._admitted(key, len(data)):
+                applied = await propose_in_order(self.router, key, data)
             for place, result in zip(places[key], applied, strict=True):
                 results[place] = result
 
@@ -146,7 +154,9 @@ class Cluster(Joining):
             TypeError: CBOR cannot encode the request or the answer.
         """
         check_bytes(key)
-        return await self.router.at_key(key, "query", [key, plain(request), stale], again=True, stale=stale)
+        arguments = [key, plain(request), stale]
+        with await self._admitted(key):
+            return await self.router.at_key(key, "query", arguments, again=True, stale=stale)
 
     async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range between `start` (inclusive) and `end` (exclusive), in key order.

@@ -13,6 +13,7 @@ PAIRS_MAX: Final = 4096
 
 class _AtKey(Message):
     key: bytes
+    is_withdrawable = True
 
     def _key(self) -> bytes:
         return self.key
@@ -25,6 +26,7 @@ class Propose(_AtKey, method="propose"):
 
 class ProposeMany(Message, method="propose_many"):
     pairs: Sequence[tuple[bytes, bytes]]
+    is_withdrawable = True
 
     def is_valid(self) -> bool:
         return 0 < len(self.pairs) <= PAIRS_MAX

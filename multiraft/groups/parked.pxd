@@ -1,2 +1,2 @@
 cdef class ParkedTask:
-    cdef public object _task, _result
+    cdef public object _task, _result, times

@@ -17,10 +17,12 @@ class ParkedTask:
     It is also what trio hands to its task, the `Outcome` of waiting: an object less for each write.
     """
 
-    __slots__ = ("_result", "_task")
+    __slots__ = ("_result", "_task", "times")
 
     def __init__(self) -> None:
         self._task: Task | None = current_task()
+        self.times: tuple[float, float] | None = None
+        """When it began and its deadline, in trio's time, if it may have to wait for admission."""
 
     @property
     def listening(self) -> bool:

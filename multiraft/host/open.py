@@ -326,6 +326,7 @@ class _Opening:
         watch = SyncWatch(scheduler.events, store.pace, self._config.slow_sync_s)
         disk_watch.look()  # before anything is taken
         nursery.start_soon(self._runner.run, scheduler, store, young)
+        nursery.start_soon(self._runner.alarm, scheduler)
         nursery.start_soon(self._runner.tick, scheduler, clock, watch, disk_watch)
         promise_us = self._settings.promise_us
         if identity.promise_us > promise_us:

@@ -105,12 +105,27 @@ class Runner:
         self._standby: Standby | None = None
         self._failure: MultiraftError | None = None
         self._passes = 0
+        self._alarm_at: float | None = None
+        self._alarm_set = trio.lowlevel.ParkingLot()
         self.idle = trio.Event()
         """Set once the scheduler is closing and nobody waits for anything."""
 
     def wake(self) -> None:
         if self._standby is not None:
             self._standby.wake()
+
+    def wake_in(self, seconds: float) -> None:
+        self._alarm_at = trio.current_time() + seconds
+        self._alarm_set.unpark()
+
+    async def alarm(self, scheduler: Scheduler) -> None:
+        while True:
+            if self._alarm_at is None:
+                await self._alarm_set.park()
+            else:
+                alarm_at, self._alarm_at = self._alarm_at, None
+                await trio.sleep_until(alarm_at)
+                scheduler.need_pass()
 
     def fail(self, error: MultiraftError) -> None:
         self._failure = error

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import math
 import socket
+import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from typing import Any, Protocol
 
 import trio
+
+from multiraft.runtime.patience import Patience
 
 Callback = Callable[[], None]
 Job = Callable[[], Coroutine[Any, Any, None]]
@@ -88,29 +91,37 @@ class DriverFlag:
 
 
 class Semaphore:
-    """First in, first out. It does not yield while a place is free."""
+    """It does not yield while a place is free. With one place it keeps the order; otherwise see `Patience`."""
 
     def __init__(self, driver: Driver, places: int = 1) -> None:
         self._driver, self._free = driver, places
-        self._waiting: OrderedDict[Signal, None] = OrderedDict()
+        self._waiting: OrderedDict[Signal, float] = OrderedDict()
+        self._patience, self._is_lock = Patience(), places == 1
 
     async def __aenter__(self) -> None:
         if self._free:
             self._free -= 1
             return
-        self._waiting[signal := self._driver.signal()] = None
+        self._waiting[signal := self._driver.signal()] = since = time.monotonic()
         try:
             await signal
         except BaseException:
-            if self._waiting.pop(signal, True):  # it had been given a place
+            self._patience.gave_up((now := time.monotonic()) - since, now)
+            if self._waiting.pop(signal, None) is None:  # it had been given a place
                 await self.__aexit__()
             raise
 
-    async def __aexit__(self, *_: object) -> None:
-        if self._waiting:
-            wake(self._waiting.popitem(last=False)[0])
-        else:
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        if not self._waiting:
             self._free += 1
+            return
+        now, times = time.monotonic(), self._waiting.values()
+        oldest_s, newest_s = now - next(iter(times)), now - next(reversed(times))
+        if kind is not None and not issubclass(kind, Exception):
+            # In a standing queue each caller gets its place just before it gives up.
+            self._patience.gave_up(oldest_s, now)
+        is_oldest = self._is_lock or self._patience.takes_oldest(oldest_s, newest_s, now)
+        wake(self._waiting.popitem(last=not is_oldest)[0])
 
 
 class _TrioSignal:

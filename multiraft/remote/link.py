@@ -28,9 +28,10 @@ from multiraft.remote import wire
 from multiraft.remote.driver import Driver, Signal, wake
 from multiraft.remote.failures import Failed, broken, foreign, refused, reported
 from multiraft.remote.frames import SUBPROTOCOL, Frames
-from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message
+from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Withdraw
 from multiraft.remote.settings import Remote
 from multiraft.remote.sockets import HttpConnection, Outcome, Response, Target
+from multiraft.runtime.patience import Patience
 from multiraft.values import dumps, loads
 
 CALLS, READS, ENDS, POLLS, LEASES = range(5)
@@ -40,6 +41,7 @@ POSTS_MAX: Final = (64, 64, 256, 512, 64)
 LANE_BYTES: Final = 4 << 20
 """A lane sends more while less than this is in flight."""
 IDLE_MAX: Final = 64
+WITHDRAWN_MAX: Final = 1024
 SLOW_BYTES_S: Final = 1 << 20
 """A request gets one more second for each of these in flight."""
 TICKS: Final = 8
@@ -55,9 +57,9 @@ UPGRADE_S_MAX: Final = 60.0
 class Request:
     id = 0
     """0 until it is sent."""
-    sent_at = deadline = 0.0
+    queued_at = sent_at = deadline = 0.0
     signal: Signal | None = None
-    is_done = False
+    is_done = is_abandoned = False
     result: Any = None
     error: Exception | None = None
     connection: HttpConnection | None = None
@@ -68,6 +70,7 @@ class Request:
         """One that cannot be repeated waits `wait_s` for its reply, even from a host that has failed."""
         self.message, self.wait_s = message, wait_s
         self.body, self.lane, self.timeout_s = dumps(message.encode()), lane, timeout_s
+        self.is_withdrawable = message.is_withdrawable
         self.is_cancellable = message.is_cancellable and len(self.body) <= wire.INLINE_BYTES_MAX
 
 
@@ -75,6 +78,12 @@ class _Lane:
     def __init__(self) -> None:
         self.queue: OrderedDict[Request, None] = OrderedDict()
         self.count = self.size = 0
+        self.patience = Patience()
+
+    def next(self) -> Request:
+        oldest, newest, now = next(iter(self.queue)), next(reversed(self.queue)), time.monotonic()
+        is_oldest = self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now)
+        return oldest if is_oldest else newest
 
 
 class Link:
@@ -99,6 +108,7 @@ class Link:
         self.idle: list[HttpConnection] = []
         self._lanes = [_Lane() for _ in POSTS_MAX]
         self._sent: dict[int, Request] = {}
+        self._abandoned: list[int] = []
         self._ping: Request | None = None
         self._last_id = self._size = 0
         self._body_bytes_max = math.inf
@@ -131,6 +141,7 @@ class Link:
             self._finish(request, Failed(self.host, self.closed.error))
         else:
             self._lanes[request.lane].queue[request] = None
+            request.queued_at = time.monotonic()
             self._flush_soon()
 
     def abandon(self, request: Request) -> None:
@@ -138,6 +149,8 @@ class Link:
 
         The host hears of an abandoned small write too. It stops retrying, but still answers.
         """
+        if request.lane == CALLS and not request.is_done:
+            self._lanes[CALLS].patience.gave_up((now := time.monotonic()) - request.queued_at, now)
         if request in (queue := self._lanes[request.lane].queue):
             del queue[request]
             self._finish(request, None)
@@ -145,7 +158,13 @@ class Link:
             if request.connection is None:
                 self.start(Request(Cancel(request.id), ENDS, self._remote.attempt_s))
             self._finish(request, None)
-        elif request.is_cancellable and request.id in self._sent and request.connection is None:
+        elif request.id not in self._sent or request.connection is not None:
+            return
+        elif request.is_withdrawable and self.hello is not None and self.hello.get("withdraws"):
+            request.is_abandoned = True
+            self._abandoned.append(request.id)
+            self._flush_soon()
+        elif request.is_cancellable:
             self.start(Request(Cancel(request.id), ENDS, self._remote.attempt_s))
 
     def _flush_soon(self) -> None:
@@ -160,10 +179,13 @@ class Link:
         if not self._is_ticking:
             self._cancel_tick = self._driver.later(self._remote.attempt_s / TICKS, self._tick)
             self._is_ticking = True
+        while self._abandoned:
+            self._send(Request(Withdraw(self._abandoned[:WITHDRAWN_MAX]), ENDS, self._remote.attempt_s))
+            del self._abandoned[:WITHDRAWN_MAX]
         if self.hello is not None:
             for lane, limit in zip(self._lanes, MULTIPLEXED_MAX if self.frames else POSTS_MAX, strict=True):
                 while lane.queue and lane.count < limit and lane.size < LANE_BYTES:
-                    request = next(iter(lane.queue))
+                    request = lane.next() if lane.count + len(lane.queue) > limit else next(iter(lane.queue))
                     self._send(request)
                     del lane.queue[request]  # last, so that `close` finds it after an interrupt
         if self.frames is not None:
@@ -195,6 +217,9 @@ class Link:
         connection.request(self._headers(), request.body, partial(self._posted, request, connection))
 
     def _answer(self, request: Request, body: bytes) -> None:
+        if request.is_abandoned and body == wire.WITHDRAWN:
+            self._finish(request, None)
+            return
         try:
             described, request.result = loads(body)
             error = None if described is None else self.error_for(reported(self.host, described))

@@ -14,6 +14,8 @@ class Message(Record):
     is_poll = False
     is_cancellable = False
     """The host stops retrying it when it hears that the caller has left."""
+    is_withdrawable = False
+    """It may wait for admission, and nothing is left half done if it is cancelled."""
 
     @property
     def is_read(self) -> bool:
@@ -52,6 +54,12 @@ class Cancel(Message, method="cancel"):
     id: int
 
 
+class Withdraw(Message, method="withdraw"):
+    """The callers of these requests have left. Each is still answered."""
+
+    ids: Sequence[int]
+
+
 class AskForHints(Message, method="hints"):
     mode: str
     dialled: str
@@ -77,6 +85,7 @@ class Hello(TypedDict, total=False):
     ready: bool
     trouble: str | None
     proposal_bytes: int
+    withdraws: bool
 
 
 class Hint(Record):

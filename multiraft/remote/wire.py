@@ -116,3 +116,7 @@ def decode_error(name: str, args: list[Any], fields: dict[str, Any], is_unknown:
     error = kind.__new__(kind, *args)
     vars(error).update(fields)
     return outcome_unknown(error, str(error)) if is_unknown and isinstance(error, MultiraftError) else error
+
+
+WITHDRAWN: Final = encode_error(errors.OutcomeUnknown("its caller has withdrawn it"))
+"""The reply to a withdrawn request, whatever became of it."""

@@ -16,13 +16,13 @@ from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
 from multiraft.records import Decoder
 from multiraft.remote import wire
-from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping
+from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping, Withdraw
 from multiraft.served.hints import Guide
 
 STARTING_S: Final = 0.5
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
-COMMON: Final = (Ping, Greet, Cancel, AskForHints)
+COMMON: Final = (Ping, Greet, Cancel, Withdraw, AskForHints)
 CLIENT: Final = ContextVar[str | None]("client", default=None)
 """The IP address that the current request came from."""
 
@@ -87,6 +87,7 @@ class BaseService(ABC):
             "now_ms": self._host.now_ms(),
             "request_bytes": self.request_bytes,
             "current": True,
+            "withdraws": True,
             "ready": self._was_ready,
             "trouble": self._node.unhealthy() or self._host.disk_full,
         }

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,7 +19,7 @@ from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
 from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
-from multiraft.remote.messages import AskForHints, Cancel, Message
+from multiraft.remote.messages import AskForHints, Cancel, Message, Withdraw
 from multiraft.runtime.poller import Standby
 from multiraft.served.base import BaseService, Sessions
 from multiraft.served.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
@@ -164,10 +165,18 @@ class Connection:
                 self._charge(request, size)
                 if isinstance(request.message, AskForHints):  # at once, so that the next requests get hints
                     request.resolve(self._start_hints(request.message))
+                elif isinstance(request.message, Withdraw):
+                    request.resolve(self._withdraw(request.message.ids))
                 elif not self._service.start(request.message, request, self._sessions):
                     self._in_task(request)
         except Exception as error:
             request.fail(error)
+
+    def _withdraw(self, ids: Sequence[int]) -> None:
+        for request in filter(None, map(self._requests.get, ids)):
+            request.listening, request.last_reply = False, wire.WITHDRAWN
+            if request.scope is not None:
+                request.scope.cancel()
 
     def _start_hints(self, asked: AskForHints) -> bool:
         visit, guide, mode = self._upgraded.visit, self._service.guide, asked.mode
@@ -250,6 +259,7 @@ class Connection:
             return
         self._drop(request.size)
         self._writer.wake()
+        reply = request.last_reply or reply
         if reply is None or self._scope.cancel_called:
             if reservation is not None:
                 self._replies.release(reservation)
@@ -326,6 +336,8 @@ class _Request:
     """Until it is decoded, one that asks for nothing."""
     size = 0
     listening = True
+    last_reply: bytes | None = None
+    """In place of its own."""
     scope: trio.CancelScope | None = None
 
     def __init__(self, connection: Connection, id_: int) -> None:
@@ -344,4 +356,4 @@ class _Request:
     def fail(self, error: Exception) -> None:
         if not isinstance(error, wire.REPORTED):
             log_unexpected(error)
-        self._connection.reply(self, wire.encode_error(error))
+        self._connection.reply(self, self.last_reply or wire.encode_error(error))

@@ -2,11 +2,13 @@ import cython
 from libc.stdint cimport int64_t
 
 from multiraft.cluster.routing.range_map cimport RangeMap
+from multiraft.groups.admission cimport Admission, Ticket
 
 cdef class Routed:
     cdef public Batch batch
     cdef public Stream stream
-    cdef public bint write, alone
+    cdef public Ticket ticket
+    cdef public bint write, alone, urgent
     cdef public int64_t size
     cdef public object key, span, waiter, carried
 
@@ -22,7 +24,7 @@ cdef class Order:
     cdef public Stream chain
     cdef public bint paused
     cdef public dict streams
-    cdef public int64_t active
+    cdef public int64_t active, room
     cdef public object held, epoch
 
 @cython.final
@@ -35,6 +37,7 @@ cdef class Stream:
 
 @cython.final
 cdef class Batcher:
+    cdef public Admission _admission
     cdef public RangeMap _ranges
     cdef public int64_t pending_bytes
     cdef public bint scheduled
@@ -44,6 +47,7 @@ cdef class Batcher:
     cdef public dict _reserved
 
     cpdef submit(self, Routed request, Order order=*)
+    cpdef _admit(self, Routed request, range_)
     cpdef schedule(self)
     @cython.locals(batch=Batch)
     cpdef flush(self)
@@ -54,6 +58,7 @@ cdef class Batcher:
     cpdef Batch _add(self, Routed request, range_)
     cpdef finish(self, Routed request, value)
     cpdef _ended(self, Routed request)
+    cpdef _start_held(self, Order order)
     cpdef _advance(self, Stream stream)
     cpdef _send_queued(self, Stream stream)
 

@@ -20,6 +20,7 @@ from typing import Any, Final, Protocol
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import OutcomeUnknown, ProposalDropped
+from multiraft.groups.admission import GAVE_UP, Admission, Ticket
 from multiraft.host.unexpected import log_unexpected
 from multiraft.runtime.shares import Limiter
 
@@ -56,16 +57,31 @@ class Routed:
         key: Its lowest key.
         span: All its keys lie in this span; None if it has only one.
         alone: It needs a batch of its own.
+        urgent: It frees resources, or is part of something that was admitted, so it needs no admission.
         carried: For a read that may join a batch of writes, its form there.
         batch: The batch that owes it an outcome, if any.
     """
 
-    __slots__ = ("alone", "batch", "carried", "key", "size", "span", "stream", "waiter", "write")
+    __slots__ = (
+        "alone",
+        "batch",
+        "carried",
+        "key",
+        "size",
+        "span",
+        "stream",
+        "ticket",
+        "urgent",
+        "waiter",
+        "write",
+    )
     key: bytes
     span: tuple[bytes, bytes | None] | None
     size: int
     write: bool
     alone: bool
+    urgent: bool
+    ticket: Ticket | None
     batch: Batch | None
     carried: Any
     waiter: Waiter
@@ -97,14 +113,17 @@ class Sender(Protocol):
 
 
 class Order:
-    """The state of one pipeline. `held` are the requests that wait because of rule 3."""
+    """The state of one pipeline. `held` are the requests that wait because of rule 3, or for admission.
 
-    __slots__ = ("active", "chain", "epoch", "held", "paused", "streams")
+    `room` is -1 while it waits for admission. In its turn, it is how many requests may start.
+    """
+
+    __slots__ = ("active", "chain", "epoch", "held", "paused", "room", "streams")
 
     def __init__(self) -> None:
         self.streams: dict[Range, Stream] = {}
         self.held: deque[Any] = deque()
-        self.active = 0
+        self.active = self.room = 0
         self.epoch = -1
         self.chain: Stream | None = None
         self.paused = False
@@ -126,8 +145,11 @@ class Stream:
 class Batcher:
     """The requests of one host."""
 
-    def __init__(self, ranges: RangeMap, sender: Sender, batch_bytes: int = BATCH_BYTES) -> None:
+    def __init__(
+        self, ranges: RangeMap, sender: Sender, admission: Admission, batch_bytes: int = BATCH_BYTES
+    ) -> None:
         self._ranges = ranges
+        self._admission = admission
         self._sender = sender
         self._batch_bytes = min(batch_bytes, BATCH_BYTES)
         self._open: tuple[dict[Range, Batch], dict[Range, Batch]] = ({}, {})
@@ -145,10 +167,22 @@ class Batcher:
             request.waiter.fail(ProposalDropped("too many requests are in progress on this host"))
             return
         self.pending_bytes += request.size + REQUEST_BYTES
-        if order is None:
-            self._add(request, self._ranges.find(request.key))
-        elif order.held or not self._start(request, order):
-            order.held.append(request)
+        request.ticket = None
+        if order is not None:
+            if order.held or not self._start(request, order):
+                order.held.append(request)
+            return
+        range_ = self._ranges.find(request.key)
+        if request.urgent:
+            self._add(request, range_)
+        elif self._admission.room(range_.group):
+            self._admit(request, range_)
+        else:
+            self._admission.wait(range_.group, _WaitingRequest(self, request))
+
+    def _admit(self, request: Routed, range_: Range) -> None:
+        request.ticket = self._admission.enter(range_.group)
+        self._add(request, range_)
 
     def _take_reserve(self, request: Routed) -> bool:
         share = self._ranges.find(request.key).group, request.size + REQUEST_BYTES
@@ -167,6 +201,8 @@ class Batcher:
         if stream is None or order.epoch != self._ranges.epoch or order.held:
             return False
         if not 0 < order.active == stream.in_flight + len(stream.queue):
+            return False
+        if self._admission.delay_s:  # a chain cannot wait for admission, so it must end while others do
             return False
         order.chain = stream
         return True
@@ -192,7 +228,7 @@ class Batcher:
             self._sender.send(batch)
 
     def _start(self, request: Routed, order: Order) -> bool:
-        """Put a request into its stream, unless rule 3 holds it back."""
+        """Put a request into its stream, unless rule 3 or admission holds it back."""
         ranges = self._ranges
         epoch, range_ = ranges.epoch, ranges.find(request.key)
         is_wide = request.span is not None and not range_.covers(*request.span)
@@ -202,6 +238,15 @@ class Batcher:
             order.streams.clear()
             order.epoch = -1 if is_wide else epoch
         stream = order.streams.get(range_)
+        if order.room > 0:
+            order.room -= 1
+        elif order.room:
+            return False
+        elif not ((stream is not None and stream is order.chain) or self._admission.room(range_.group)):
+            order.room = -1
+            self._admission.wait(range_.group, _WaitingPipeline(self, order))
+            return False
+        request.ticket = self._admission.enter(range_.group)
         if stream is None:
             if not order.active and len(order.streams) >= IDLE_STREAMS_MAX:
                 order.streams.clear()
@@ -298,6 +343,8 @@ class Batcher:
 
     def _ended(self, request: Routed) -> None:
         self.pending_bytes -= request.size + REQUEST_BYTES
+        if request.ticket is not None:
+            request.ticket.end()
         if self._reserved and request in self._reserved:
             self._reserve.give_back(*self._reserved.pop(request))
         stream = request.stream
@@ -312,8 +359,11 @@ class Batcher:
                 self._advance(stream)
             elif stream is order.chain:
                 order.chain = None
-            while order.held and self._start(order.held[0], order):
-                order.held.popleft()
+            self._start_held(order)
+
+    def _start_held(self, order: Order) -> None:
+        while order.held and self._start(order.held[0], order):
+            order.held.popleft()
 
     def _advance(self, stream: Stream) -> None:
         """Send the stream's next batch."""
@@ -349,6 +399,47 @@ class Batcher:
             if part.queue or not self._send_in(part, request, range_):
                 part.queue.append(request)
         return True
+
+
+class _WaitingRequest:
+    """`Queued`."""
+
+    __slots__ = ("_batcher", "_request")
+
+    def __init__(self, batcher: Batcher, request: Routed) -> None:
+        self._batcher, self._request = batcher, request
+
+    @property
+    def listening(self) -> bool:
+        return bool(getattr(self._request.waiter, "listening", True))
+
+    def start(self, _room: int) -> None:
+        self._batcher._admit(self._request, self._batcher._ranges.find(self._request.key))
+
+    def drop(self) -> None:
+        self._batcher.fail(self._request, ProposalDropped(GAVE_UP))
+
+
+class _WaitingPipeline:
+    """`Queued` for the first held request. The others stay behind it."""
+
+    __slots__ = ("_batcher", "_order")
+
+    def __init__(self, batcher: Batcher, order: Order) -> None:
+        self._batcher, self._order = batcher, order
+
+    @property
+    def listening(self) -> bool:
+        return bool(getattr(self._order.held[0].waiter, "listening", True))
+
+    def start(self, room: int) -> None:
+        self._order.room = room
+        self._batcher._start_held(self._order)
+        self._order.room = min(self._order.room, 0)
+
+    def drop(self) -> None:
+        self._batcher.fail(self._order.held.popleft(), ProposalDropped(GAVE_UP))
+        self.start(0)
 
 
 def _tell(request: Routed, error: Exception) -> None:

@@ -21,17 +21,14 @@ from typing import Any, Final, Self
 
 from multiraft.database_errors import LockLost, WatchConflict
 from multiraft.errors import MultiraftError
-from multiraft.ranges import keys
 from multiraft.ranges.backend import Backend, Flag, LockWaiters
 from multiraft.ranges.everyday.lease import RENEWALS, Lease
 from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT, VERSION
-from multiraft.ranges.model.limits import KEY_BYTES_MAX, check_key
+from multiraft.ranges.model.limits import KEY_BYTES_MAX, LEASE, check_key
 from multiraft.ranges.model.standard import PUT_TTL, ttl_ms
 
-LEASE: Final = keys.pack((None, "lease"))
-"""The suffix of the lease key. It sorts next to the lock's key, and keeps a tuple key decodable."""
 HOLDER: Final = b"multiraft lock held by "
 WATCHERS: Final = 2
 """One is not enough: its thread may be in a signal handler that waits for the others."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, cast
 
+from multiraft.ranges import keys
+
 KEY_BYTES_MAX: Final = 4096
 """The longest key. Percent-encoded, it still fits the request line that HTTP servers accept."""
 KEYS_MAX: Final = 10_000
@@ -27,6 +29,8 @@ SKEW_MS: Final = 2000
 """An entry that is further behind the range's time is sent back, because the range may be ahead."""
 FIRST_KEY: Final = b"\0"
 """The lowest key. The empty key is reserved for the bootstrap record."""
+LEASE: Final = keys.pack((None, "lease"))
+"""The suffix of a lock's lease key. It sorts next to the lock's key, and keeps a tuple key decodable."""
 
 
 def check_key(key: bytes) -> bytes:

@@ -23,6 +23,7 @@ Stamp = list[Any]
 class _Calls(Message):
     calls: Sequence[Call]
     watches: Sequence[Check]
+    is_withdrawable = True
 
     def is_valid(self) -> bool:
         return bool(self.calls or self.watches)

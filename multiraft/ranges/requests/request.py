@@ -20,6 +20,7 @@ from multiraft.ranges.model.commands import (
     body_of,
 )
 from multiraft.ranges.model.functions import PUT
+from multiraft.ranges.model.limits import LEASE
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.tokens import ClientToken, Token
@@ -48,7 +49,7 @@ class Request(Routed):
         token: Token | None = None,
     ) -> None:
         self.calls, self.reads, self.token, self.write, self.waiter = calls, reads, token, write, waiter
-        self.alone = self.is_piece = False
+        self.alone = self.is_piece = self.urgent = False
         self.stream = self.span = None
         self.age, self.reply_bytes_max = b"", 0
         self.retry: Retry | None = None
@@ -74,6 +75,8 @@ class Request(Routed):
             self.key, self.body = token.anchor, body_of(calls, (), token)
             self.size = len(self.body.data) + OVERHEAD_BYTES
             return
+        # Without calls it settles an earlier request. A lock's requests end with its lease key.
+        self.urgent = not calls or calls[-1][1].endswith(LEASE)
         footprint = keys_of(calls, reads)
         scanned = [key for read in reads if isinstance(read, SeenSpan) for key in read.found]
         check_key_count(len({*footprint.points, *scanned}))

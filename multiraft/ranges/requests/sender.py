@@ -27,6 +27,7 @@ from multiraft.errors import (
     fresh,
     outcome_unknown,
 )
+from multiraft.groups.admission import GAVE_UP
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
@@ -88,7 +89,7 @@ class Sender:
         self.tasks = replicas.tasks
         self.small_bytes = self.host.config.max_proposal_bytes // 4
         """Requests up to this size can share an entry with others, and with drops."""
-        self.batcher = Batcher(self.router.ranges, self, self.small_bytes)
+        self.batcher = Batcher(self.router.ranges, self, self.host._scheduler.admission, self.small_bytes)
         self.waves = Waves(self.batcher)
         self.reads, self.writes = Samples(), Samples()
         self.counts = Counts(replicas)
@@ -104,6 +105,7 @@ class Sender:
         if self.tasks.closed:
             request.waiter.fail(HostClosed("the database is closed"))
         else:
+            request.urgent |= request.is_piece
             self.batcher.submit(request, order)
 
     async def request(
@@ -317,7 +319,7 @@ class Sender:
             self.batcher.finish(request, replayed(detail))
             return
         if not getattr(request.waiter, "listening", True):
-            self.batcher.fail(request, ProposalDropped("its caller has given up"))
+            self.batcher.fail(request, ProposalDropped(GAVE_UP))
             return
         retry = request.retry = request.retry or Retry(batched=True)
         try:

@@ -18,6 +18,7 @@ from multiraft.database_errors import (
     WatchConflict,
 )
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
+from multiraft.groups.admitted import admitted
 from multiraft.groups.proposals import listens
 from multiraft.host.unexpected import failure
 from multiraft.ranges.model.calls import OVERHEAD_BYTES, Read, Seen, SeenSpan, check_size
@@ -94,12 +95,13 @@ class Coordinator:
         self._contention, self._large = Contention(), trio.Semaphore(1)
         self._latches = Latches(sender)
         self.convoys = Convoys(sender, self._new_attempt, self._contention, self._latches)
+        self._admission = sender.host._scheduler.admission
         self.commits = self.conflicts = 0
 
     async def run(self, request: Request) -> Any:
         """Run a batch that does not fit one entry of one range."""
         if not request.write:
-            return await self.transact(partial(_read_batch, request), None)
+            return await self._transact(partial(_read_batch, request), None)
         token, age = request.token, request.age or self._sender.proposer.new_id()
         if request.size > BYTES_MAX:
             limit = max(BYTES_MAX, self._sender.host.config.max_proposal_bytes)
@@ -237,14 +239,25 @@ class Coordinator:
 
     def begin(self, token: Token) -> Rider | None:
         """The first attempt for `transact`. It can read before that has a task."""
-        if not (OPTIMISTIC_ATTEMPTS and self._sender.peers.current):
+        if not (
+            OPTIMISTIC_ATTEMPTS and self._sender.peers.current and self._admission.room(self._owner(token))
+        ):
             return None
         holder = Holder(self._latches, self._sender.proposer.new_id())
         tx = Rider(self._sender, holder, self.convoys, token.anchor, ())
         tx._may_lag = True
         return tx
 
+    def _owner(self, token: Token | None) -> int:
+        return 0 if token is None else self._sender.router.ranges.find(token.anchor).group
+
     async def transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:
+        """A transaction is admitted once, as a whole: its reads are too cheap to say what it will cost."""
+        admission, owner = self._admission, self._owner(token)
+        with admission.enter(owner) if begun is not None else await admitted(admission, owner):
+            return await self._transact(body, token, begun)
+
+    async def _transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:
         holder = Holder(self._latches, self._sender.proposer.new_id()) if begun is None else begun._holder
         age, has_written, slow = holder.age, False, False
         late, has_ridden = 0, False

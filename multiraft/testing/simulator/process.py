@@ -293,6 +293,9 @@ class Process(ABC):
             delay = max(0.0, self._clock_ahead - self.world.now) + between(self._random, 0.0, 0.0003)
             self.world.after(delay, self._mine(self._run_pass))
 
+    def wake_in(self, seconds: float) -> None:
+        self.world.at(self.now() + seconds, self._mine(self.wake))
+
     def _tick_at(self, time: float) -> None:
         self.world.at(time, self._mine(self._tick))
 

@@ -13,6 +13,8 @@ from multiraft.cluster.routing import batching
 from multiraft.cluster.routing.batching import Batcher, Order, Routed
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import ProposalDropped
+from multiraft.groups.admission import Admission
+from tests.groups.passes import Passes
 
 LETTERS = [bytes([letter]) for letter in b"abcdefgh"]
 
@@ -22,6 +24,7 @@ class Write(Routed):
         self.keys, self.value, self.outcomes = keys, value, []
         self.key, self.size, self.write, self.alone, self.stream = min(keys), 1, True, False, None
         self.span = (min(keys), max(keys) + b"\0") if len(keys) > 1 else None
+        self.urgent = False
         self.waiter, self.resolve, self.fail = self, self.outcomes.append, self.outcomes.append
 
 
@@ -29,7 +32,7 @@ class World:
     def __init__(self):
         self.groups, self.ids = {b"": 1}, count(2)
         self.map = RangeMap(self)
-        self.batcher = Batcher(self.map, self)
+        self.batcher = Batcher(self.map, self, Admission(Passes()))
         self.batches, self.written = [], defaultdict(list)
         self.send = self.batches.append
 

@@ -12,7 +12,7 @@ import trio
 
 from multiraft.admin.memory import DECODED_FACTOR, MemoryBudget, Reservation
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.errors import ClusterMismatch, HostUnreachable, OutcomeUnknown
+from multiraft.errors import ClusterMismatch, HostUnreachable, OutcomeUnknown, ProposalDropped
 from multiraft.groups.later import Later
 from multiraft.groups.proposals import listens
 from multiraft.ranges.backup.protocol import ReadCalls
@@ -297,6 +297,8 @@ class _Stamped:
     def fail(self, error: Exception) -> None:
         if self._tasks.closed:
             self._waiter.fail(OutcomeUnknown(f"the host is closing: {error}"))
+        elif isinstance(error, ProposalDropped):  # frequent under overload, and there is nothing to bar
+            self._waiter.fail(error)
         else:
             self._tasks.try_soon(self._bar, error)
 

@@ -1,0 +1,28 @@
+import cython
+from libc.stdint cimport int64_t
+
+@cython.final
+cdef class Ticket:
+    cdef public Admission _admission
+    cdef public int64_t _count
+    cdef public double _since
+    cdef public object _owner
+
+    cpdef end(self)
+
+@cython.final
+cdef class Admission:
+    cdef public dict _tickets, _held
+    cdef public int64_t running, waiting, dropped, _ended
+    cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at, _epoch
+    cdef public double _since_sum, _base_s, _loop_load, _worker_load, _disk_load
+    cdef public object _host, patience, lines
+
+    cpdef int64_t room(self, owner)
+    @cython.locals(ticket=Ticket)
+    cpdef Ticket enter(self, owner, int64_t count=*)
+    cpdef wait(self, owner, request)
+    @cython.locals(count=int64_t)
+    cpdef _leave(self, Ticket ticket)
+    cpdef int64_t _extra(self, owner)
+    cpdef int64_t _share(self)

@@ -1,0 +1,299 @@
+"""The one rule for overload: a busy host has only as many requests in progress as it finishes soon.
+
+Further requests wait here, before they are proposed, where one whose caller has left costs nothing. Each
+waits in the line of its *owner*, a group, and owners take turns. Nothing is refused. Work that frees
+resources does not pass here at all. There is no I/O.
+
+A host that is not busy raises its limit until nothing waits: its requests wait for locks, distant hosts or
+elections, and fewer of them would be no quicker.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from itertools import islice
+from math import inf
+from typing import Final, Protocol
+
+from multiraft.interfaces import Clock
+from multiraft.runtime.patience import Patience
+from multiraft.types import GroupId
+
+DELAY_S_MIN, DELAY_S_MAX = 0.05, 0.5
+"""How long requests may queue once they are in progress. Batches grow with it, so it is short only while
+callers give up: then it is this part of their timeout."""
+TIMEOUT_PART: Final = 0.25
+LIMIT_MIN, LIMIT_FIRST, NO_LIMIT = 3, 256, 1 << 40
+LOOK_S, LATE_S = 0.01, 0.003
+"""The event loop counts as busy while a timer of the first length is late by the second."""
+BUSY_PART, BUSY_S = 0.6, 0.15
+"""The host is busy if it was for this part of about so long."""
+LAPSE_S: Final = 2.0
+"""A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
+IDLE_S: Final = 5.0
+"""After this long without requests, the limit says nothing about the next ones."""
+SWEEP_S: Final = 0.05
+SWEPT_PER_S: Final = 100_000
+SAMPLED_OWNERS: Final = 16
+GAVE_UP: Final = "its caller has given up"
+
+
+class Queued(Protocol):
+    """Exactly one of its methods is called, once, at the start of a pass. They must not raise."""
+
+    @property
+    def listening(self) -> bool: ...
+
+    def start(self, room: int, /) -> None:
+        """Its turn has come: `enter` for at most `room` requests."""
+
+    def drop(self) -> None:
+        """Its caller has left."""
+
+
+class Host(Protocol):
+    @property
+    def clock(self) -> Clock: ...
+
+    def need_pass(self) -> None: ...
+
+    def need_pass_in(self, seconds: float, /) -> None: ...
+
+    def waits_for_worker(self, group: GroupId, /) -> bool: ...
+
+
+class Ticket:
+    """Requests of one owner that are in progress."""
+
+    __slots__ = ("_admission", "_count", "_owner", "_since")
+    _admission: Admission
+    _count: int
+    _owner: GroupId
+    _since: float
+
+    def end(self) -> None:
+        """A second call does nothing."""
+        if self._count:
+            self._admission._leave(self)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
+
+
+class Admission:
+    """Of one host.
+
+    Attributes:
+        lines: The waiting requests with their arrival times. The first owner's turn is next.
+        due_at: `look` belongs in the first pass after this time.
+        latency_s: How long requests are in progress. Slow ones weigh more, so cheap ones do not hide them.
+        delay_s: How long the oldest request has waited.
+        dropped: Requests whose callers left while they waited, or could not be answered in time.
+    """
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self.patience = Patience()
+        self.lines: OrderedDict[GroupId, deque[tuple[float, Queued]]] = OrderedDict()
+        self.limit: float = LIMIT_FIRST
+        self.running = self.waiting = self.dropped = self._ended = 0
+        self.due_at = self._timer_at = inf
+        self.latency_s = self.delay_s = 0.0
+        self._tickets: dict[Ticket, None] = {}
+        self._held: dict[GroupId, int] = {}
+        self._now = self._looked_at = self._swept_at = self._epoch = host.clock.now()
+        self._since_sum = 0.0
+        """Of the requests in progress, in seconds after `_epoch`."""
+        self._base_s = 0.0
+        """The latency with next to nothing in progress, if the limit has ever been that low."""
+        self._loop_load = self._worker_load = self._disk_load = 0.0
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def room(self, owner: GroupId) -> int:
+        """How many of the owner's requests may start now. If none, they must `wait`."""
+        if self.lines:
+            return 0 if owner in self.lines else self._extra(owner)
+        return int(self.limit) - self.running if self.running + 1 <= self.limit else self._extra(owner)
+
+    def enter(self, owner: GroupId, count: int = 1) -> Ticket:
+        if self.due_at == inf:
+            self._wake()
+        ticket = Ticket.__new__(Ticket)  # compiled, no call
+        ticket._admission, ticket._owner, ticket._count, ticket._since = self, owner, count, self._now
+        self._tickets[ticket] = None
+        self._held[owner] = self._held.get(owner, 0) + count
+        self._since_sum += count * (self._now - self._epoch)
+        self.running += count
+        return ticket
+
+    def wait(self, owner: GroupId, request: Queued) -> None:
+        if (line := self.lines.get(owner)) is None:
+            line = self.lines[owner] = deque()
+        line.append((self._host.clock.now(), request))
+        self.waiting += 1
+        if self._timer_at == inf:
+            self._host.need_pass()
+            self.due_at = 0.0
+
+    def gave_up(self, waited_s: float) -> None:
+        self.patience.gave_up(waited_s, self._now)
+        self.dropped += 1
+
+    def open(self) -> None:
+        """The host stops: start everything, so that it ends as other requests do."""
+        self.limit = NO_LIMIT
+        self._fill()
+
+    def _wake(self) -> None:
+        now = self._host.clock.now()
+        if now > self._now + IDLE_S and self.limit < NO_LIMIT:
+            self.limit, self._base_s = LIMIT_FIRST, 0.0
+        self._now, self.due_at = now, now + LOOK_S
+
+    def _leave(self, ticket: Ticket) -> None:
+        count, ticket._count = ticket._count, 0
+        del self._tickets[ticket]
+        if left := self._held[ticket._owner] - count:
+            self._held[ticket._owner] = left
+        else:
+            del self._held[ticket._owner]
+        self._since_sum -= count * (ticket._since - self._epoch)
+        self.running -= count
+        self._ended += count
+        if self.due_at and self.waiting:
+            self.due_at = 0.0
+            self._host.need_pass()
+
+    def _extra(self, owner: GroupId) -> int:
+        """Room beyond the limit, so that a slow group's requests do not keep out those of the others."""
+        is_only_workers = max(self._loop_load, self._disk_load) < BUSY_PART <= self._worker_load
+        if is_only_workers and not self._host.waits_for_worker(owner):
+            return LIMIT_FIRST
+        return max(0, self._share() - self._held.get(owner, 0))
+
+    def _share(self) -> int:
+        return int(self.limit) // (len(self._held) + len(self.lines) + 1)
+
+    # --- in passes --------------------------------------------------------------------------------
+
+    def look(self, now: float, disk_is_behind: bool) -> None:
+        """Adjust the limit, and start what it allows."""
+        self._now = now
+        while self._tickets and (oldest := next(iter(self._tickets)))._since < now - LAPSE_S:
+            oldest.end()
+        if self.running:
+            self.latency_s = 2 * (now - self._epoch - self._since_sum / self.running)
+        else:
+            self.latency_s, self._since_sum, self._epoch = 0.0, 0.0, now
+        is_idle = False
+        if now >= min(self._timer_at, self._looked_at + BUSY_S):
+            is_idle = self._measure(now, disk_is_behind)
+        self._adjust(is_idle)
+        if self.waiting:
+            if now >= self._swept_at + max(SWEEP_S, self.waiting / SWEPT_PER_S):
+                self._sweep(now)
+            self._fill()
+        if not self.waiting:
+            self.delay_s = 0.0
+        if self._timer_at == inf and (self.waiting or (self.running > LIMIT_MIN and self._is_slow())):
+            self._timer_at, self._looked_at = self._host.clock.now() + LOOK_S, now
+            self._host.need_pass_in(LOOK_S)
+        self.due_at = min(self._timer_at, now + LOOK_S if self.running else inf)
+
+    def _is_slow(self) -> bool:
+        return self.latency_s > min(DELAY_S_MAX, self.patience.seconds(self._now) * TIMEOUT_PART) / 2
+
+    def _measure(self, now: float, disk_is_behind: bool) -> bool:
+        """Returns whether the host has had time to spare, lately and just now."""
+        is_late = now >= self._timer_at + LATE_S
+        workers_are_behind = False
+        for owner in islice(self._held, SAMPLED_OWNERS):
+            workers_are_behind |= self._host.waits_for_worker(owner)
+        weight = min(1.0, (now - self._looked_at) / BUSY_S)
+        self._loop_load += weight * (is_late - self._loop_load)
+        self._worker_load += weight * (workers_are_behind - self._worker_load)
+        self._disk_load += weight * (disk_is_behind - self._disk_load)
+        self._looked_at, self._timer_at = now, inf
+        return not (is_late or workers_are_behind or disk_is_behind or self._is_busy())
+
+    def _is_busy(self) -> bool:
+        return max(self._loop_load, self._worker_load, self._disk_load) >= BUSY_PART
+
+    def _adjust(self, is_idle: bool) -> None:
+        """Each request that has ended moves the limit, so that it takes one latency to be right."""
+        ended, self._ended, latency_s = self._ended, 0, self.latency_s
+        delay_s = min(DELAY_S_MAX, max(DELAY_S_MIN, self.patience.seconds(self._now) * TIMEOUT_PART))
+        target_s = self._base_s + delay_s
+        if is_idle and self.waiting:
+            self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
+        elif latency_s <= target_s:
+            if self.waiting or self.limit < LIMIT_FIRST:
+                self.limit += ended * (1 - latency_s / target_s)
+        elif ended and self._is_busy():
+            limit = min(self.limit, self.running + ended) - ended * min(0.5, 1 - target_s / latency_s)
+            self.limit = max(LIMIT_MIN, limit)
+            if limit <= LIMIT_MIN and self.running <= LIMIT_MIN:  # it is the network, or the program's tasks
+                self._base_s = latency_s / 2
+        if ended and self.running:
+            self._base_s = min(self._base_s, latency_s)
+
+    def _sweep(self, now: float) -> None:
+        """Callers leave without telling this class."""
+        self._swept_at, self.delay_s, gone = now, 0.0, []
+        for owner, line in [*self.lines.items()]:
+            for _ in range(len(line)):
+                each = line.popleft()
+                (line if each[1].listening else gone).append(each)
+            if line:
+                self.delay_s = max(self.delay_s, now - line[0][0])
+            else:
+                del self.lines[owner]
+        self.waiting -= len(gone)
+        for since, request in gone:  # last, as they may queue others
+            self.gave_up(now - since)
+            request.drop()
+
+    def _fill(self) -> None:
+        """Owners take turns. Those with only hopeless requests get one when no other owner wants it."""
+        lines, now, patience = self.lines, self._now, self.patience
+        passed, is_choosy = 0, True
+        while lines and (self.running < self.limit or self._share() or self._worker_load >= BUSY_PART):
+            if passed >= len(lines):
+                if not is_choosy or self.running + 1 > self.limit:
+                    return
+                passed, is_choosy = 0, False
+            owner = next(iter(lines))
+            line, free = lines[owner], int(self.limit) - self.running
+            room = max(1, free // len(lines)) if free > 0 else self._extra(owner)
+            lines.move_to_end(owner)
+            oldest_s, newest_s = now - line[0][0], now - line[-1][0]
+            is_oldest = room > 0 and patience.takes_oldest(oldest_s, newest_s, now)
+            if not room or (is_choosy and not is_oldest and patience.is_hopeless(newest_s, now)):
+                passed += 1
+                continue
+            since, request = line.popleft() if is_oldest else line.pop()
+            passed = 0
+            self.waiting -= 1
+            if not line:
+                del lines[owner]
+            if request.listening:
+                request.start(room)
+            else:
+                self.gave_up(now - since)
+                request.drop()
+
+    def bottleneck(self) -> str | None:
+        """What requests wait for: "cpu", "disk", or "group" with an id. None if they hardly wait."""
+        if self.delay_s < DELAY_S_MIN or not self.lines:
+            return None
+        if self._disk_load >= BUSY_PART:
+            return "disk"
+        if self._held and self._loop_load < BUSY_PART <= self._worker_load:
+            slow = [owner for owner in self._held if self._host.waits_for_worker(owner)] or [*self._held]
+            return f"group {max(slow, key=self._held.__getitem__)}" if len(slow) == 1 else "cpu"
+        owner = next(iter(self.lines))
+        return f"group {owner}" if len(self.lines) == 1 and owner else "cpu"

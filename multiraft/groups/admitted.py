@@ -1,0 +1,32 @@
+"""Admission for requests that have a task."""
+
+from __future__ import annotations
+
+import trio
+
+from multiraft.groups.admission import Admission, Ticket
+from multiraft.groups.waiters import TaskWaiter
+from multiraft.types import GroupId
+
+
+class _Turn(TaskWaiter):
+    __slots__ = ("_admission", "_count", "_owner")
+
+    def __init__(self, admission: Admission, owner: GroupId, count: int) -> None:
+        super().__init__()
+        self._admission, self._owner, self._count = admission, owner, count
+
+    def start(self, _room: int) -> None:
+        self.resolve(self._admission.enter(self._owner, self._count))
+
+    def drop(self) -> None:
+        pass
+
+
+async def admitted(admission: Admission, owner: GroupId, count: int = 1) -> Ticket:
+    """Wait until `count` requests may start. It is a checkpoint only if it waits."""
+    if admission.room(owner):
+        return admission.enter(owner, count)
+    admission.wait(owner, turn := _Turn(admission, owner, count))
+    ticket: Ticket = await trio.lowlevel.wait_task_rescheduled(turn.abort)
+    return ticket

@@ -1,0 +1,47 @@
+"""Which waiting request goes next. Hosts and clients use the same rule. Pure."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+MEMORY_S: Final = 3.0
+OUTLASTED: Final = 1.5
+"""A request that has waited for this multiple of the longest known timeout has none."""
+
+
+class Patience:
+    """Learns callers' timeouts from their cancellations, because asyncio and sockets do not tell them.
+
+    The oldest request goes first. But in a standing queue it has no time left, and neither has the next one
+    when its turn comes. So while callers are giving up, the newest goes first. It alternates with those that
+    have outlasted all timeouts, so that neither kind of caller starves the other.
+    """
+
+    def __init__(self) -> None:
+        self._typical_s = self._longest_s = 0.0
+        self._until = self._longest_until = -inf
+        self._was_oldest = False
+
+    def gave_up(self, waited_s: float, now: float) -> None:
+        self._typical_s += (waited_s - self._typical_s) * (1 / 16 if now < self._until else 1)
+        self._until = now + MEMORY_S
+        if waited_s >= self._longest_s or now >= self._longest_until:
+            self._longest_s, self._longest_until = waited_s, now + MEMORY_S
+
+    def seconds(self, now: float) -> float:
+        """How long callers wait at present."""
+        return self._typical_s if now < self._until else inf
+
+    def is_hopeless(self, waited_s: float, now: float) -> bool:
+        """Whether the caller would probably leave before its result is there."""
+        longest_s = max(self._longest_s, self._typical_s)
+        return now < self._until and self._typical_s / 3 < waited_s < OUTLASTED * longest_s
+
+    def takes_oldest(self, oldest_s: float, newest_s: float, now: float) -> bool:
+        """Choose between the two ends of a queue, by how long they have waited."""
+        if now >= self._until:
+            return True
+        has_outlasted = oldest_s >= OUTLASTED * max(self._longest_s, self._typical_s)
+        self._was_oldest = has_outlasted and (not self._was_oldest or self.is_hopeless(newest_s, now))
+        return self._was_oldest

@@ -1,0 +1,58 @@
+"""Admission for `Group.propose`. A group's proposals keep their order, so the group waits as a whole."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from multiraft.errors import ProposalDropped
+from multiraft.groups.group import Group
+from multiraft.groups.proposals import Waiter, listens
+
+TOO_BUSY: Final = "the host is too busy to answer before the caller's deadline"
+
+
+class HeldGroup:
+    """`Queued` for the queued proposals of a group. `propose` is that of `Requests`."""
+
+    def __init__(self, group: Group, propose: Callable[[Group, bool, int], None]) -> None:
+        self._group, self._table, self._propose = group, group.proposals, propose
+        self._admission = group.host.admission
+
+    def wait(self) -> None:
+        self._table.is_held = True
+        self._admission.wait(self._group.id, self)
+
+    @property
+    def listening(self) -> bool:
+        return not self._table.waiters or listens(self._table.waiters[-1])
+
+    def start(self, room: int) -> None:
+        if self._leave_line():
+            self._propose(self._group, False, room)
+
+    def drop(self) -> None:
+        self._leave_line()
+
+    def _leave_line(self) -> bool:
+        """Drop the first proposals, as far as their results would come too late. True: others are left."""
+        group, table, count = self._group, self._table, 0
+        table.is_held = False
+        while count < len(table.waiters) and self._is_in_vain(table.waiters[count]):
+            count += 1
+        table.drop_first(count, ProposalDropped(TOO_BUSY))
+        if goes_on := group.failed is None and bool(table.payloads):
+            group.host.mark_dirty(group)
+        return goes_on
+
+    def _is_in_vain(self, waiter: Waiter) -> bool:
+        """Otherwise each proposal of a standing queue would start just before its deadline."""
+        if (times := getattr(waiter, "times", None)) is None:
+            return not listens(waiter)
+        began, deadline = times
+        if deadline - trio.current_time() >= min(2 * self._admission.latency_s, (deadline - began) / 2):
+            return not listens(waiter)
+        self._admission.gave_up(deadline - began)
+        return True
