@@ -18,8 +18,9 @@ from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.backup.items import PART_BYTES, PART_FIELDS, SavedItems
 from multiraft.ranges.display import key_text
-from multiraft.ranges.everyday.lock import HOLDER, LEASE
+from multiraft.ranges.everyday.lock import HOLDER
 from multiraft.ranges.model.functions import STANDARD
+from multiraft.ranges.model.limits import LEASE
 from multiraft.ranges.model.standard import LOAD, LOADING
 from multiraft.ranges.state.rows import Head
 from multiraft.sync import Database

@@ -243,7 +243,8 @@ class Admission:
 
     def _sweep(self, now: float) -> None:
         """Callers leave without telling this class."""
-        self._swept_at, self.delay_s, gone = now, 0.0, []
+        self._swept_at, self.delay_s = now, 0.0
+        gone: list[tuple[float, Queued]] = []
         for owner, line in [*self.lines.items()]:
             for _ in range(len(line)):
                 each = line.popleft()

@@ -91,7 +91,7 @@ class DriverFlag:
 
 
 class Semaphore:
-    """It does not yield while a place is free. With one place it keeps the order; otherwise see `Patience`."""
+    """It does not yield while a place is free. With one place it keeps the order; else see `Patience`."""
 
     def __init__(self, driver: Driver, places: int = 1) -> None:
         self._driver, self._free = driver, places

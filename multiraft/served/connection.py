@@ -166,7 +166,8 @@ class Connection:
                 if isinstance(request.message, AskForHints):  # at once, so that the next requests get hints
                     request.resolve(self._start_hints(request.message))
                 elif isinstance(request.message, Withdraw):
-                    request.resolve(self._withdraw(request.message.ids))
+                    self._withdraw(request.message.ids)
+                    request.resolve(None)
                 elif not self._service.start(request.message, request, self._sessions):
                     self._in_task(request)
         except Exception as error:

@@ -24,7 +24,7 @@ from multiraft.ranges import (
     function,
 )
 from multiraft.ranges.everyday import bulk
-from multiraft.ranges.everyday.lock import LEASE
+from multiraft.ranges.model.limits import LEASE
 from tests.clients.forms import FUNCTIONS, InThreads, config, draw, echo, ms_left, server
 from tests.public_calls import public_calls
 from tests.ranges.hosts import add, lease, listed, misbehave, push

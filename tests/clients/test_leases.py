@@ -9,8 +9,8 @@ import trio
 
 from multiraft import sync
 from multiraft.ranges import Abort, connect
-from multiraft.ranges.everyday.lock import LEASE
 from multiraft.ranges.model.functions import GET
+from multiraft.ranges.model.limits import LEASE
 from multiraft.ranges.remote.client import hosts, transaction
 from multiraft.remote import link
 from tests.clients.forms import InThreads

@@ -8,7 +8,7 @@ import trio
 
 from multiraft.ranges import LockLost
 from multiraft.ranges.backup.protocol import SNAPSHOT_CALL
-from multiraft.ranges.everyday.lock import LEASE
+from multiraft.ranges.model.limits import LEASE
 from multiraft.ranges.reads import waiting
 from tests.ranges.hosts import add, reshape
 from tests.ranges.simulated_cluster import intercept, simulated

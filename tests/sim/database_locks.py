@@ -8,7 +8,7 @@ import attrs
 import trio
 
 from multiraft.ranges import LockLost, WatchConflict
-from multiraft.ranges.everyday.lock import LEASE
+from multiraft.ranges.model.limits import LEASE
 from multiraft.testing.simulator.world import Violation
 
 LOCKS = (b"\x50k", b"\xb0k")
