@@ -232,11 +232,13 @@ class Admission:
             self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
         elif latency_s <= target_s:
             if self.waiting or self.limit < LIMIT_FIRST:
-                self.limit += ended * (1 - latency_s / target_s)
+                self.limit += ended * min(1.0, 1 - latency_s / target_s + LIMIT_MIN / self.limit)
         elif ended and self._is_busy():
-            limit = min(self.limit, self.running + ended) - ended * min(0.5, 1 - target_s / latency_s)
+            # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
+            limit = min(self.limit, self.running + ended)
+            limit += ended * max(-0.5, target_s / latency_s - 1 + LIMIT_MIN / limit / 2)
             self.limit = max(LIMIT_MIN, limit)
-            if limit <= LIMIT_MIN and self.running <= LIMIT_MIN:  # it is the network, or the program's tasks
+            if limit <= LIMIT_MIN + 1 and self.running <= LIMIT_MIN:  # the network, or the program's tasks
                 self._base_s = latency_s / 2
         if ended and self.running:
             self._base_s = min(self._base_s, latency_s)
