@@ -217,6 +217,18 @@ class HostHealth:
     """Functions that the application needs and a host lacks, by that host's address."""
     slow_hosts: Mapping[str, str] = attrs.field(factory=dict, kw_only=True)
     """Why this host, or one that shares a group with it, is slow, by address."""
+    queue_delay_s: float = attrs.field(default=0.0, kw_only=True)
+    """How long the oldest request has waited for admission."""
+    limited_by: str | None = attrs.field(default=None, kw_only=True)
+    """While this host is overloaded: `cpu`, `disk`, or a group as in `group 7`."""
+
+    @property
+    def overload(self) -> str | None:
+        """`queue_delay_s` and `limited_by` in words, or None if this host is not overloaded."""
+        if self.limited_by is None:
+            return None
+        limit = {"cpu": "the CPU", "disk": "the disk"}.get(self.limited_by, self.limited_by)
+        return f"overloaded: requests wait {self.queue_delay_s:.2f} s, and {limit} is the limit"
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
@@ -224,7 +236,7 @@ class HostHealth:
 
         `failing` if a group is leaderless or stopped, or the host is stalled or not serving. `degraded` if a
         replica is missing, differs or is stopped elsewhere, a host lacks functions, the disk is full, a peer
-        is stalled, a host is slow, a clock is wrong or a certificate has expired.
+        is stalled, a host is slow, this one is overloaded, a clock is wrong or a certificate has expired.
         """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
@@ -238,6 +250,7 @@ class HostHealth:
             or self.disk
             or self.clock_outliers
             or self.slow_hosts
+            or self.limited_by
         )
         expired = any(left <= 0 for name, left in self.certificates.items() if name.endswith(".cert"))
         return "degraded" if degraded or expired or self.stalled_peers else "healthy"

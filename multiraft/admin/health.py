@@ -101,6 +101,9 @@ HEALTH: Final = Record(
         Field("serves_nothing", Maybe(Text()), "Why the application is not serving, or null."),
         Field("clock_outliers", Open(), "Wrong clocks: seconds ahead of the majority, by host address."),
         Field("slow_hosts", Open(), "Why a host is slow, such as its sync time, by its address."),
+        Field("queue_delay_s", _SECONDS, "How long the oldest request has waited for admission."),
+        Field("limited_by", Maybe(Text()), "While this host is overloaded: cpu, disk, or as in `group 7`."),
+        Field("overload", Maybe(Text()), "These two in words, or null."),
         Field("stalled", Maybe(Text()), "Which storage of this host has stopped responding. Null: none."),
         Field("stalled_peers", Many(Address(), HOSTS_MAX), "Other hosts that report stalled storage."),
         Field(
@@ -142,4 +145,4 @@ async def host_health(host: Host) -> dict[str, object]:
 def described_health(health: HostHealth) -> dict[str, object]:
     found = plain(health)
     assert isinstance(found, dict)
-    return {"verdict": health.verdict, **found}
+    return {"verdict": health.verdict, "overload": health.overload, **found}

@@ -329,9 +329,7 @@ def _problems(health: dict[str, Any]) -> list[tuple[int, str]]:
 def verdict_line(health: dict[str, Any]) -> str:
     """The whole in one sentence."""
     silent = [each["address"] for each in health["hosts"] if each["silent_s"] is not None]
-    told = [
-        text for text in (health.get("serves_nothing"), health.get("stalled"), health.get("disk")) if text
-    ]
+    told = [health[name] for name in ("serves_nothing", "stalled", "disk", "overload") if health.get(name)]
     told += [f"{name} has expired" for name, left in health.get("certificates", {}).items() if left <= 0]
     if inconsistent := health.get("inconsistent"):
         told.append(f"the replicas of {count(len(inconsistent), 'group')} differ (run `multiraft check`)")

@@ -1070,6 +1070,8 @@ class Host(RecoveryCalls):
             serves_nothing=self.upper.serves_nothing(),
             clock_outliers=self._scheduler.clocks.reported | self._scheduler.clocks.outliers,
             slow_hosts=self._scheduler.slowness.slow_hosts(self.address),
+            queue_delay_s=self._scheduler.admission.delay_s,
+            limited_by=self._scheduler.admission.bottleneck(),
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )

@@ -188,7 +188,7 @@ function drawVerdict(health) {
   }
   if (health.inconsistent?.length) lines.unshift(`the replicas of ${counted(health.inconsistent.length, "group")} differ: run multiraft check`);
   lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
-  lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
+  lines.unshift(...[health.serves_nothing, health.stalled, health.disk, health.overload].filter(Boolean));
   const troubled = health.hosts.filter((host) => host.address !== hostAddress && host.problems?.length);
   const slow = Object.entries(health.slow_hosts ?? {}).filter(([address]) => !troubled.some((host) => host.address === address));
   lines.push(...[...slow.map(([address, why]) => `${address}: ${why}`), ...troubled.flatMap((host) => host.problems.map((text) => `${host.address}: ${text}`))].slice(0, 10));
