@@ -12,8 +12,8 @@ cdef class Ticket:
 
 @cython.final
 cdef class Admission:
-    cdef public dict _tickets, _held
-    cdef public int64_t running, waiting, dropped, _ended
+    cdef public dict _tickets, _held, _abandoned
+    cdef public int64_t running, waiting, _ended
     cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at, _epoch
     cdef public double _since_sum, _base_s, _loop_load, _worker_load, _disk_load
     cdef public object _host, patience, lines

@@ -79,8 +79,16 @@ class Ticket:
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, *_: object) -> None:
-        self.end()
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None or issubclass(kind, Exception):
+            self.end()
+        else:
+            self.abandon()
+
+    def abandon(self) -> None:
+        """The caller has left, but the work goes on. It has ended once a later request of its owner has."""
+        if self._count:
+            self._admission._linger(self)
 
 
 class Admission:
@@ -91,7 +99,6 @@ class Admission:
         due_at: `look` belongs in the first pass after this time.
         latency_s: How long requests are in progress. Slow ones weigh more, so cheap ones do not hide them.
         delay_s: How long the oldest request has waited.
-        dropped: Requests whose callers left while they waited, or could not be answered in time.
     """
 
     def __init__(self, host: Host) -> None:
@@ -99,11 +106,12 @@ class Admission:
         self.patience = Patience()
         self.lines: OrderedDict[GroupId, deque[tuple[float, Queued]]] = OrderedDict()
         self.limit: float = LIMIT_FIRST
-        self.running = self.waiting = self.dropped = self._ended = 0
+        self.running = self.waiting = self._ended = 0
         self.due_at = self._timer_at = inf
         self.latency_s = self.delay_s = 0.0
         self._tickets: dict[Ticket, None] = {}
         self._held: dict[GroupId, int] = {}
+        self._abandoned: dict[GroupId, list[Ticket]] = {}
         self._now = self._looked_at = self._swept_at = self._epoch = host.clock.now()
         self._since_sum = 0.0
         """Of the requests in progress, in seconds after `_epoch`."""
@@ -139,9 +147,8 @@ class Admission:
             self._host.need_pass()
             self.due_at = 0.0
 
-    def gave_up(self, waited_s: float) -> None:
-        self.patience.gave_up(waited_s, self._now)
-        self.dropped += 1
+    def gives_up_after(self, seconds: float) -> None:
+        self.patience.gave_up(seconds, self._now)
 
     def open(self) -> None:
         """The host stops: start everything, so that it ends as other requests do."""
@@ -164,9 +171,26 @@ class Admission:
         self._since_sum -= count * (ticket._since - self._epoch)
         self.running -= count
         self._ended += count
+        if self._abandoned and ticket._owner in self._abandoned:
+            self._end_abandoned(ticket)
         if self.due_at and self.waiting:
             self.due_at = 0.0
             self._host.need_pass()
+
+    def _end_abandoned(self, ticket: Ticket) -> None:
+        later = []
+        for each in self._abandoned.pop(ticket._owner):
+            if each._since <= ticket._since:
+                each.end()
+            else:
+                later.append(each)
+        if later:
+            self._abandoned[ticket._owner] = later
+
+    def _linger(self, ticket: Ticket) -> None:
+        self._abandoned.setdefault(ticket._owner, []).append(ticket)
+        if self.waiting and self.patience.seconds(self._now) == inf:  # the first to give up are in progress
+            self.gives_up_after(self._now - ticket._since + self.delay_s)
 
     def _extra(self, owner: GroupId) -> int:
         """Room beyond the limit, so that a slow group's requests do not keep out those of the others."""
@@ -257,7 +281,7 @@ class Admission:
                 del self.lines[owner]
         self.waiting -= len(gone)
         for since, request in gone:  # last, as they may queue others
-            self.gave_up(now - since)
+            self.gives_up_after(now - since)
             request.drop()
 
     def _fill(self) -> None:
@@ -286,17 +310,16 @@ class Admission:
             if request.listening:
                 request.start(room)
             else:
-                self.gave_up(now - since)
+                self.gives_up_after(now - since)
                 request.drop()
 
     def bottleneck(self) -> str | None:
         """What requests wait for: "cpu", "disk", or "group" with an id. None if they hardly wait."""
-        if self.delay_s < DELAY_S_MIN or not self.lines:
+        if self.delay_s < DELAY_S_MIN or not (self.lines and self._is_busy()):
             return None
         if self._disk_load >= BUSY_PART:
             return "disk"
-        if self._held and self._loop_load < BUSY_PART <= self._worker_load:
-            slow = [owner for owner in self._held if self._host.waits_for_worker(owner)] or [*self._held]
-            return f"group {max(slow, key=self._held.__getitem__)}" if len(slow) == 1 else "cpu"
-        owner = next(iter(self.lines))
-        return f"group {owner}" if len(self.lines) == 1 and owner else "cpu"
+        for owner, line in self.lines.items():
+            if owner and 4 * len(line) > 3 * self.waiting:
+                return f"group {owner}"
+        return "cpu"

@@ -52,7 +52,7 @@ class HeldGroup:
         if (times := getattr(waiter, "times", None)) is None:
             return not listens(waiter)
         began, deadline = times
-        if deadline - trio.current_time() >= min(2 * self._admission.latency_s, (deadline - began) / 2):
-            return not listens(waiter)
-        self._admission.gave_up(deadline - began)
-        return True
+        now, timeout_s = trio.current_time(), deadline - began
+        if now - began > timeout_s / 4:  # no need to wait until a caller has left
+            self._admission.gives_up_after(timeout_s)
+        return deadline - now < min(2 * self._admission.latency_s, timeout_s / 2) or not listens(waiter)

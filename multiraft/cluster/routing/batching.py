@@ -310,6 +310,12 @@ class Batcher:
 
     def finish(self, request: Routed, value: object) -> None:
         request.batch = None
+        if (
+            self._admission.waiting
+            and request.ticket is not None
+            and not getattr(request.waiter, "listening", True)
+        ):
+            request.ticket.abandon()
         try:
             request.waiter.resolve(value)
         except Exception as error:
