@@ -19,7 +19,7 @@ from multiraft.interfaces import Clock
 from multiraft.runtime.patience import Patience
 from multiraft.types import GroupId
 
-DELAY_S_MIN, DELAY_S_MAX = 0.05, 0.5
+DELAY_S_MIN, DELAY_S_MAX = 0.05, 0.3
 """How long requests may queue once they are in progress. Batches grow with it, so it is short only while
 callers give up: then it is this part of their timeout."""
 TIMEOUT_PART: Final = 0.25

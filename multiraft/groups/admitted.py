@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+from typing import Final
+
 import trio
 
 from multiraft.groups.admission import Admission, Ticket
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.types import GroupId
+
+GIVEN: Final = ContextVar[Ticket | None]("given", default=None)
+"""For a task whose request has waited before it got one. Most that wait in an overload never need it."""
 
 
 class _Turn(TaskWaiter):
@@ -25,6 +31,9 @@ class _Turn(TaskWaiter):
 
 async def admitted(admission: Admission, owner: GroupId, count: int = 1) -> Ticket:
     """Wait until `count` requests may start. It is a checkpoint only if it waits."""
+    if (given := GIVEN.get()) is not None:
+        GIVEN.set(None)
+        return given
     if admission.room(owner):
         return admission.enter(owner, count)
     admission.wait(owner, turn := _Turn(admission, owner, count))

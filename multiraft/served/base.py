@@ -45,6 +45,7 @@ class BaseService(ABC):
     ) -> None:
         self._node, self._host, self._not_ready = node, node.cluster.host, not_ready
         self.guide, self.memory, self.request_bytes = guide, memory, request_bytes
+        self.admission = self._host._scheduler.admission
         self._decoding, self._polls = trio.CapacityLimiter(1), set[trio.CancelScope]()
 
     def refusal(self) -> Exception | None:
@@ -66,6 +67,10 @@ class BaseService(ABC):
     def start(self, _request: Message, _waiter: Waiter, _owned: Sessions, /) -> bool:
         """Start a request that needs no task. Returns False for any other."""
         return False
+
+    def owner_of(self, _request: Message, /) -> int | None:
+        """The group in whose line a request waits for admission before it gets a task, if it does."""
+        return None
 
     @abstractmethod
     async def run(self, request: Message, owned: Sessions | None = None, /) -> Any:

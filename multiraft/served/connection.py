@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 import trio
@@ -16,6 +16,8 @@ import trio
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
+from multiraft.groups.admission import Ticket
+from multiraft.groups.admitted import GIVEN
 from multiraft.host.unexpected import log_unexpected
 from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
@@ -169,9 +171,28 @@ class Connection:
                     self._withdraw(request.message.ids)
                     request.resolve(None)
                 elif not self._service.start(request.message, request, self._sessions):
-                    self._in_task(request)
+                    self._admit(request)
         except Exception as error:
             request.fail(error)
+
+    def _admit(self, request: _Request) -> None:
+        admission, owner = self._service.admission, self._service.owner_of(request.message)
+        if owner is None:
+            self._in_task(request)
+            return
+        request.owner = owner
+        if admission.room(owner):
+            self.start_admitted(request)
+        else:
+            admission.wait(owner, request)
+
+    def start_admitted(self, request: _Request) -> None:
+        try:
+            self._in_task(request)
+        except ProposalDropped as error:
+            request.fail(error)
+        else:
+            request.ticket = self._service.admission.enter(request.owner)
 
     def _withdraw(self, ids: Sequence[int]) -> None:
         for request in filter(None, map(self._requests.get, ids)):
@@ -210,7 +231,8 @@ class Connection:
     async def _run(self, request: _Request, scope: trio.CancelScope, body: bytes, reply_bytes: int) -> None:
         running, reservation, reply = Reservation(), Reservation(self), None
         try:
-            with scope:
+            with scope, request.ticket or nullcontext():
+                GIVEN.set(request.ticket)
                 if body:
                     await self._memory.admit(running, DECODED_FACTOR * len(body))
                     request.message, size = await self._service.decode(body)
@@ -331,11 +353,12 @@ class Connection:
 
 
 class _Request:
-    """A `Waiter`."""
+    """A `Waiter`, and `Queued`."""
 
     message = Message()
     """Until it is decoded, one that asks for nothing."""
-    size = 0
+    size = owner = 0
+    ticket: Ticket | None = None
     listening = True
     last_reply: bytes | None = None
     """In place of its own."""
@@ -343,6 +366,12 @@ class _Request:
 
     def __init__(self, connection: Connection, id_: int) -> None:
         self._connection, self.id = connection, id_
+
+    def start(self, _room: int) -> None:
+        self._connection.start_admitted(self)
+
+    def drop(self) -> None:
+        self._connection.reply(self, None)
 
     def resolve(self, results: Any) -> None:
         try:

@@ -74,6 +74,11 @@ class ClusterService(BaseService):
         self.end_polls()
         return self._running > 0 or trio.current_time() < self._answered_at + LAST_CALL_S
 
+    def owner_of(self, request: Message, /) -> int | None:
+        if isinstance(request, (requests.Propose, requests.Query)):
+            return self._node.cluster.router.ranges.find(request.key).group
+        return None
+
     async def run(self, request: Message, _owned: object = None, /) -> Any:
         self._running += 1
         try:
