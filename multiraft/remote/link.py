@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Container
 from contextlib import suppress
 from functools import partial
@@ -28,10 +27,10 @@ from multiraft.remote import wire
 from multiraft.remote.driver import Driver, Signal, wake
 from multiraft.remote.failures import Failed, broken, foreign, refused, reported
 from multiraft.remote.frames import SUBPROTOCOL, Frames
-from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Withdraw
+from multiraft.remote.lanes import Lane
+from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, SlowDown, Withdraw
 from multiraft.remote.settings import Remote
 from multiraft.remote.sockets import HttpConnection, Outcome, Response, Target
-from multiraft.runtime.patience import Patience
 from multiraft.values import dumps, loads
 
 CALLS, READS, ENDS, POLLS, LEASES = range(5)
@@ -74,18 +73,6 @@ class Request:
         self.is_cancellable = message.is_cancellable and len(self.body) <= wire.INLINE_BYTES_MAX
 
 
-class _Lane:
-    def __init__(self) -> None:
-        self.queue: OrderedDict[Request, None] = OrderedDict()
-        self.count = self.size = 0
-        self.patience = Patience()
-
-    def next(self) -> Request:
-        oldest, newest, now = next(iter(self.queue)), next(reversed(self.queue)), time.monotonic()
-        is_oldest = self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now)
-        return oldest if is_oldest else newest
-
-
 class Link:
     """Connects when it is made, and is never reopened.
 
@@ -106,7 +93,7 @@ class Link:
         self.transactions = 0
         self.frames: Frames | None = None
         self.idle: list[HttpConnection] = []
-        self._lanes = [_Lane() for _ in POSTS_MAX]
+        self._lanes = [Lane[Request]() for _ in POSTS_MAX]
         self._sent: dict[int, Request] = {}
         self._abandoned: list[int] = []
         self._ping: Request | None = None
@@ -140,6 +127,9 @@ class Link:
         if self.closed is not None:
             self._finish(request, Failed(self.host, self.closed.error))
         else:
+            calls = self._lanes[CALLS]
+            if calls.window and request.lane == CALLS and calls.spares(request.message.routing_key()):
+                request.lane = READS
             self._lanes[request.lane].queue[request] = None
             request.queued_at = time.monotonic()
             self._flush_soon()
@@ -183,7 +173,8 @@ class Link:
             self._send(Request(Withdraw(self._abandoned[:WITHDRAWN_MAX]), ENDS, self._remote.attempt_s))
             del self._abandoned[:WITHDRAWN_MAX]
         if self.hello is not None:
-            for lane, limit in zip(self._lanes, MULTIPLEXED_MAX if self.frames else POSTS_MAX, strict=True):
+            for lane, usual in zip(self._lanes, MULTIPLEXED_MAX if self.frames else POSTS_MAX, strict=True):
+                limit = usual if lane.window is None else lane.limit(usual)
                 while lane.queue and lane.count < limit and lane.size < LANE_BYTES:
                     request = lane.next() if lane.count + len(lane.queue) > limit else next(iter(lane.queue))
                     self._send(request)
@@ -247,6 +238,7 @@ class Link:
             request.connection.stream.close()
         if self.closed is None:
             if lane.queue:
+                lane.answered()
                 self._flush_soon()
             if type(error) is Failed:
                 self.failed(cause=None if type(request.message) is AskForHints else error)
@@ -421,7 +413,7 @@ class Link:
                 request, Failed(self.host, failure.error, is_unknown=is_unknown, timed_out=bool(spared))
             )
 
-    def _fail_queued(self, lane: _Lane, failure: Failed) -> None:
+    def _fail_queued(self, lane: Lane[Request], failure: Failed) -> None:
         while lane.queue:
             request = lane.queue.popitem(last=False)[0]
             if not request.id:
@@ -445,6 +437,7 @@ class Link:
             "Sec-WebSocket-Version": "13",
             "Sec-WebSocket-Key": key,
             "Sec-WebSocket-Protocol": SUBPROTOCOL,
+            wire.SLOW_DOWN_HEADER: "1",
         }
         connection.request(self._headers() | headers, None, partial(self._upgraded, accept_key(key)))
 
@@ -472,6 +465,10 @@ class Link:
         for id_, body in frames.receive(data):
             if (request := self._sent.get(id_)) is not None:
                 self._answer(request, body)
+            elif id_ == wire.SLOW_DOWN_ID:
+                with suppress(TypeError, ValueError):
+                    if (asked := SlowDown.checked(loads(body))) is not None:
+                        self._lanes[CALLS].slow_down(asked)
             elif id_ == wire.HINT_ID and self._wants_hints and not self.is_retired:
                 with suppress(TypeError, ValueError):
                     self._on_hint(loads(body))

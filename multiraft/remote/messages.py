@@ -95,3 +95,13 @@ class Hint(Record):
     end: bytes | None
     address: str | None
     has_replica: Any = None
+
+
+class SlowDown(Record):
+    """From an overloaded host: keep only this part of the calls for these spans in flight."""
+
+    factor: float
+    spans: Sequence[tuple[bytes, bytes | None]]
+
+    def is_valid(self) -> bool:
+        return 0 <= self.factor <= 1

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from math import inf
 from typing import Any, Final
 
 import trio
@@ -16,10 +17,14 @@ from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
 from multiraft.records import Decoder
 from multiraft.remote import wire
-from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping, Withdraw
+from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping, SlowDown, Withdraw
 from multiraft.served.hints import Guide
+from multiraft.values import dumps
 
 STARTING_S: Final = 0.5
+SLOW_DOWN_S: Final = 0.1
+"""Between two requests to slow down."""
+SPANS_MAX: Final = 16
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
 COMMON: Final = (Ping, Greet, Cancel, Withdraw, AskForHints)
@@ -46,6 +51,8 @@ class BaseService(ABC):
         self._node, self._host, self._not_ready = node, node.cluster.host, not_ready
         self.guide, self.memory, self.request_bytes = guide, memory, request_bytes
         self.admission = self._host._scheduler.admission
+        self._slow_down: bytes | None = None
+        self._slow_down_at = -inf
         self._decoding, self._polls = trio.CapacityLimiter(1), set[trio.CancelScope]()
 
     def refusal(self) -> Exception | None:
@@ -67,6 +74,22 @@ class BaseService(ABC):
     def start(self, _request: Message, _waiter: Waiter, _owned: Sessions, /) -> bool:
         """Start a request that needs no task. Returns False for any other."""
         return False
+
+    def slow_down(self) -> bytes | None:
+        """An encoded `SlowDown`, if more requests wait than it takes to keep the host busy."""
+        admission, router, now = self.admission, self._node.cluster.router, trio.current_time()
+        if now < self._slow_down_at + SLOW_DOWN_S / 2:
+            return self._slow_down
+        self._slow_down_at, self._slow_down = now, None
+        factor = 1.5 * admission.limit / (admission.running + admission.waiting + 1)
+        if factor < 1 and admission.bottleneck() is not None:
+            spans: list[tuple[bytes, bytes | None]] = [(b"", None)]
+            if len(admission.lines) <= SPANS_MAX:
+                least = admission.waiting / len(admission.lines) / 4
+                crowded = (owner for owner, line in admission.lines.items() if len(line) >= least)
+                spans = [(keys.start, keys.end) for keys in filter(None, map(router.keys_of, crowded))]
+            self._slow_down = dumps(SlowDown(factor, spans).encode())
+        return self._slow_down
 
     def owner_of(self, _request: Message, /) -> int | None:
         """The group in whose line a request waits for admission before it gets a task, if it does."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
+from math import inf
 from typing import Any, Final
 
 import trio
@@ -23,7 +24,7 @@ from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
 from multiraft.remote.messages import AskForHints, Cancel, Message, Withdraw
 from multiraft.runtime.poller import Standby
-from multiraft.served.base import BaseService, Sessions
+from multiraft.served.base import SLOW_DOWN_S, BaseService, Sessions
 from multiraft.served.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.values import dumps
 
@@ -40,7 +41,9 @@ BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class Connection:
-    def __init__(self, upgraded: Upgraded, service: BaseService, memory: MemoryBudget) -> None:
+    def __init__(
+        self, upgraded: Upgraded, service: BaseService, memory: MemoryBudget, slows_down: bool = False
+    ) -> None:
         self._upgraded, self._stream, self._service = upgraded, upgraded.stream, service
         self._memory, self._replies = memory, memory.replies
         self._socket = self._stream.socket if isinstance(self._stream, trio.SocketStream) else None
@@ -55,6 +58,7 @@ class Connection:
         """While the writer is blocked."""
         self._scope = trio.CancelScope()
         self._is_closing, self._idle_s = False, upgraded.idle_s
+        self._slow_down_at = -inf if slows_down else inf
         self._guided: Guided | None = None
         """None unless the client gets hints."""
 
@@ -155,6 +159,11 @@ class Connection:
                     request.fail(refusal)
         if frames.has_control:
             self._writer.wake()
+        if self._service.admission.delay_s and (now := trio.current_time()) >= self._slow_down_at:
+            self._slow_down_at = now + SLOW_DOWN_S
+            if (asked := self._service.slow_down()) is not None:
+                self._add(wire.SLOW_DOWN_ID, asked)
+                self._writer.wake()
 
     def _start(self, request: _Request, body: bytes) -> None:
         try:

@@ -209,6 +209,10 @@ class Router(Routes):
             await self.host.group(DIRECTORY).read_barrier()
         return self.table.allocation.gap_at(key)
 
+    def keys_of(self, group: GroupId) -> KeyRange | None:
+        here, row = self.host.groups.get(group), self._row(group, follow=True)
+        return (None if here is None else self.key_ranges(here)) or (None if row is None else row.key_range)
+
     def _live_row(self, group: GroupId, follow: bool) -> GroupRow | None:
         if self.table.is_dropped(group):
             raise NoSuchRange(f"the range of group {group} was dropped")

@@ -1,0 +1,63 @@
+"""A link's requests of one kind: those that wait, and how many are in flight."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from typing import Final, Generic, Protocol, TypeVar
+
+from multiraft.remote.messages import SlowDown
+from multiraft.runtime.patience import Patience
+from multiraft.span_map import SpanMap
+
+WINDOW_MIN: Final = 4
+GROWTH: Final = 0.25
+"""What a reply adds to a window that is too small."""
+SLOW_S: Final = 3.0
+"""How long a host's `SlowDown` holds."""
+
+
+class Waits(Protocol):
+    queued_at: float
+
+
+R = TypeVar("R", bound=Waits)
+
+
+class Lane(Generic[R]):
+    """An overloaded host asks for a smaller `window`. Else it would spend its time on reading requests and
+    then their withdrawals. Here they wait for nothing.
+    """
+
+    def __init__(self) -> None:
+        self.queue: OrderedDict[R, None] = OrderedDict()
+        self.count = self.size = 0
+        self.patience = Patience()
+        self.window: float | None = None
+        self._crowded, self._until = SpanMap(False), 0.0
+
+    def limit(self, usual: int) -> int:
+        if self.window is not None and time.monotonic() > self._until:
+            self.window, self._crowded = None, SpanMap(False)
+        return usual if self.window is None else min(usual, int(self.window))
+
+    def next(self) -> R:
+        """Of more than can be sent."""
+        oldest, newest, now = next(iter(self.queue)), next(reversed(self.queue)), time.monotonic()
+        is_oldest = self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now)
+        return oldest if is_oldest else newest
+
+    def answered(self) -> None:
+        """While others wait."""
+        if self.window is not None:
+            self.window += GROWTH
+
+    def slow_down(self, asked: SlowDown) -> None:
+        self._crowded.update((start, end, True) for start, end in asked.spans)
+        # The constant favours small windows, so that clients come to equal ones.
+        self.window = min(self.window or self.count, self.count) * asked.factor + WINDOW_MIN
+        self._until = time.monotonic() + SLOW_S
+
+    def spares(self, key: bytes | None) -> bool:
+        """Whether a request has no part in the overload."""
+        return key is None or not self._crowded.get(key)
