@@ -22,7 +22,10 @@ from multiraft.types import GroupId
 DELAY_S_MIN, DELAY_S_MAX = 0.05, 0.3
 """How long requests may queue once they are in progress. Batches grow with it, so it is short only while
 callers give up: then it is this part of their timeout."""
-TIMEOUT_PART: Final = 0.25
+import os
+
+TIMEOUT_PART: Final = float(os.environ.get("TP", 0.25))
+DELAY_S_MAX = float(os.environ.get("DM", 0.3))
 LIMIT_MIN, LIMIT_FIRST, NO_LIMIT = 3, 256, 1 << 40
 LOOK_S, LATE_S = 0.01, 0.003
 """The event loop counts as busy while a timer of the first length is late by the second."""

@@ -11,7 +11,7 @@ from multiraft.runtime.patience import Patience
 from multiraft.span_map import SpanMap
 
 WINDOW_MIN: Final = 4
-GROWTH: Final = 0.25
+GROWTH: Final = 0.125
 """What a reply adds to a window that is too small."""
 SLOW_S: Final = 3.0
 """How long a host's `SlowDown` holds."""

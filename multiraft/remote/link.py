@@ -437,7 +437,7 @@ class Link:
             "Sec-WebSocket-Version": "13",
             "Sec-WebSocket-Key": key,
             "Sec-WebSocket-Protocol": SUBPROTOCOL,
-            wire.SLOW_DOWN_HEADER: "1",
+            wire.WITHDRAWS_HEADER: "1",
         }
         connection.request(self._headers() | headers, None, partial(self._upgraded, accept_key(key)))
 

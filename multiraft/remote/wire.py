@@ -29,8 +29,9 @@ HOLD_S: Final = 25.0
 HINT_ID: Final = 0
 """In place of a request's id, for a `Hint`."""
 SLOW_DOWN_ID: Final = -1
-SLOW_DOWN_HEADER: Final = "Multiraft-Slow-Down"
-"""The same for a `SlowDown`, and the header with which a client's upgrade asks for those."""
+"""The same for a `SlowDown`."""
+WITHDRAWS_HEADER: Final = "Multiraft-Withdraws"
+"""In an upgrade: the client withdraws the requests that it abandons, and takes `SlowDown`."""
 HINTED_IDLE_S: Final = 30.0
 """After this long, a host closes an idle connection that a hint has caused."""
 REPORTED: Final = (MultiraftError, TypeError, ValueError)

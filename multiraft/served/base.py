@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.groups.admission import Ticket
 from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
@@ -94,6 +95,10 @@ class BaseService(ABC):
     def owner_of(self, _request: Message, /) -> int | None:
         """The group in whose line a request waits for admission before it gets a task, if it does."""
         return None
+
+    def admit(self, _request: Message, owner: int, _owned: Sessions, /) -> Ticket | None:
+        """Its turn has come. Returns a ticket that ends with the request's task."""
+        return self.admission.enter(owner)
 
     @abstractmethod
     async def run(self, request: Message, owned: Sessions | None = None, /) -> Any:

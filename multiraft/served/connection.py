@@ -42,7 +42,7 @@ BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 class Connection:
     def __init__(
-        self, upgraded: Upgraded, service: BaseService, memory: MemoryBudget, slows_down: bool = False
+        self, upgraded: Upgraded, service: BaseService, memory: MemoryBudget, withdraws: bool = False
     ) -> None:
         self._upgraded, self._stream, self._service = upgraded, upgraded.stream, service
         self._memory, self._replies = memory, memory.replies
@@ -58,7 +58,7 @@ class Connection:
         """While the writer is blocked."""
         self._scope = trio.CancelScope()
         self._is_closing, self._idle_s = False, upgraded.idle_s
-        self._slow_down_at = -inf if slows_down else inf
+        self._withdraws, self._slow_down_at = withdraws, -inf if withdraws else inf
         self._guided: Guided | None = None
         """None unless the client gets hints."""
 
@@ -179,29 +179,30 @@ class Connection:
                 elif isinstance(request.message, Withdraw):
                     self._withdraw(request.message.ids)
                     request.resolve(None)
-                elif not self._service.start(request.message, request, self._sessions):
+                else:
                     self._admit(request)
         except Exception as error:
             request.fail(error)
 
     def _admit(self, request: _Request) -> None:
-        admission, owner = self._service.admission, self._service.owner_of(request.message)
-        if owner is None:
-            self._in_task(request)
-            return
-        request.owner = owner
-        if admission.room(owner):
+        """A waiting request has no task. It can be overtaken, so its client has to withdraw it to cancel."""
+        admission = self._service.admission
+        request.owner = self._service.owner_of(request.message) if self._withdraws else None
+        if request.owner is None or admission.room(request.owner):
             self.start_admitted(request)
         else:
-            admission.wait(owner, request)
+            admission.wait(request.owner, request)
 
     def start_admitted(self, request: _Request) -> None:
         try:
-            self._in_task(request)
-        except ProposalDropped as error:
+            if request.owner is not None:
+                request.ticket = self._service.admit(request.message, request.owner, self._sessions)
+            if not self._service.start(request.message, request, self._sessions):
+                self._in_task(request)
+        except Exception as error:
+            if request.ticket is not None:
+                request.ticket.end()
             request.fail(error)
-        else:
-            request.ticket = self._service.admission.enter(request.owner)
 
     def _withdraw(self, ids: Sequence[int]) -> None:
         for request in filter(None, map(self._requests.get, ids)):
@@ -366,7 +367,8 @@ class _Request:
 
     message = Message()
     """Until it is decoded, one that asks for nothing."""
-    size = owner = 0
+    size = 0
+    owner: int | None = None
     ticket: Ticket | None = None
     listening = True
     last_reply: bytes | None = None

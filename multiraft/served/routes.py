@@ -55,12 +55,12 @@ def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[
         if foreign := check_origin(request.headers.get("Origin"), request.headers.get("Host")):
             return _refused(403, "forbidden", foreign.reason)
         return accept(
-            SUBPROTOCOL, partial(serve, request.remote_addr, wire.SLOW_DOWN_HEADER in request.headers)
+            SUBPROTOCOL, partial(serve, request.remote_addr, wire.WITHDRAWS_HEADER in request.headers)
         )
 
-    async def serve(client: str | None, slows_down: bool, upgraded: Upgraded) -> None:
+    async def serve(client: str | None, withdraws: bool, upgraded: Upgraded) -> None:
         CLIENT.set(client)
-        connections.add(connection := Connection(upgraded, service, app.memory, slows_down))
+        connections.add(connection := Connection(upgraded, service, app.memory, withdraws))
         try:
             await connection.run()
         finally:

@@ -16,7 +16,7 @@ from multiraft.ranges.remote.client import client, keys, transaction
 from multiraft.ranges.remote.client.client import RemoteBackend
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.server.service import Service
-from multiraft.remote import hosts, leaders, link
+from multiraft.remote import driver, hosts, lanes, leaders, link
 from multiraft.remote.driver import TrioDriver
 from multiraft.remote.frames import SUBPROTOCOL
 from multiraft.remote.settings import configure
@@ -47,7 +47,7 @@ class Network:
         self.sockets, self.requests, self.held, self.refusals, self.dialled = [], Counter(), {}, {}, Counter()
         self._services, self.processes = {}, {}
         clock = SimpleNamespace(monotonic=lambda: self.world.now, time_ns=lambda: int(1e9 * self.world.now))
-        for module in (client, hosts, keys, leaders, link, stamps, transaction):
+        for module in (client, driver, hosts, keys, lanes, leaders, link, stamps, transaction):
             patch.setattr(module, "time", clock)
         for module in (keys, stamps, transaction):
             patch.setattr(module, "os", SimpleNamespace(**vars(os) | {"urandom": self.random.randbytes}))
@@ -149,7 +149,7 @@ class _Socket:
         visit = SimpleNamespace(stream=SimpleNamespace(socket=sock), kept=0, visits=None)
         self._network.sockets.append(self)
         try:
-            await Connection(Upgraded(self, visit, 620), service, service.sessions.memory).run()
+            await Connection(Upgraded(self, visit, 620), service, service.sessions.memory, True).run()
         finally:
             self._network.sockets.remove(self)
             if self.process.incarnation == self._incarnation or self.process.ended:  # else it is silent

@@ -186,6 +186,7 @@ class Tx(Message, method="tx", inline=True):
     name: bytes
     attempt: bytes | Begin | None
     step: Step
+    is_withdrawable = True
 
     def is_valid(self) -> bool:
         return len(self.name) <= NAME_BYTES

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.groups.admission import Ticket
 from multiraft.database_errors import (
     Abort,
     Conflict,
@@ -239,9 +240,7 @@ class Coordinator:
 
     def begin(self, token: Token) -> Rider | None:
         """The first attempt for `transact`. It can read before that has a task."""
-        if not (
-            OPTIMISTIC_ATTEMPTS and self._sender.peers.current and self._admission.room(self._owner(token))
-        ):
+        if not (OPTIMISTIC_ATTEMPTS and self._sender.peers.current):
             return None
         holder = Holder(self._latches, self._sender.proposer.new_id())
         tx = Rider(self._sender, holder, self.convoys, token.anchor, ())
@@ -251,10 +250,16 @@ class Coordinator:
     def _owner(self, token: Token | None) -> int:
         return 0 if token is None else self._sender.router.ranges.find(token.anchor).group
 
-    async def transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:
+    def admit(self, token: Token, *, has_turn: bool) -> Ticket | None:
+        """For `transact`, unless that has to wait."""
+        owner = self._owner(token)
+        return self._admission.enter(owner) if has_turn or self._admission.room(owner) else None
+
+    async def transact(
+        self, body: Body, token: Token | None, begun: Rider | None = None, ticket: Ticket | None = None
+    ) -> Any:
         """A transaction is admitted once, as a whole: its reads are too cheap to say what it will cost."""
-        admission, owner = self._admission, self._owner(token)
-        with admission.enter(owner) if begun is not None else await admitted(admission, owner):
+        with ticket or await admitted(self._admission, self._owner(token)):
             return await self._transact(body, token, begun)
 
     async def _transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:

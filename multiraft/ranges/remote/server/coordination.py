@@ -124,21 +124,34 @@ class Coordination:
             if len(self._ends) > ENDS_MAX:
                 self._ends.popitem(last=False)
 
+    def is_new(self, request: requests.Tx) -> bool:
+        name = request.name
+        return isinstance(request.attempt, requests.Begin) and not (
+            name in self._sessions.open or name in self._ends
+        )
+
+    def begin(
+        self, name: bytes, attempt: AttemptId, owned: set[Session] | None, *, has_turn: bool = False
+    ) -> None:
+        assert not isinstance(attempt, bytes)
+        if attempt is not None and attempt.key is None:  # only the anchor counts: the commit has a stamp
+            attempt = requests.Begin(b"transaction " + name, attempt.anchor, attempt.digest)
+        token = self._arguments.token(attempt)
+        coordinator = self._backend.coordinator
+        # Through `steps`, so that nothing keeps the first attempt in memory after a conflict.
+        self._sessions.begin(
+            name,
+            token.anchor,
+            lambda body: coordinator.transact(body, token, cast("Rider | None", steps.tx), ticket),
+            owned,
+        )
+        steps = self._sessions.open[name].steps
+        ticket = coordinator.admit(token, has_turn=has_turn)
+        steps.tx = None if ticket is None else coordinator.begin(token)
+
     def _session(self, name: bytes, attempt: AttemptId, owned: set[Session] | None) -> tuple[Session, bytes]:
         if not isinstance(attempt, bytes) and name not in self._sessions.open:
-            if attempt is not None and attempt.key is None:  # only the anchor counts: the commit has a stamp
-                attempt = requests.Begin(b"transaction " + name, attempt.anchor, attempt.digest)
-            token = self._arguments.token(attempt)
-            coordinator = self._backend.coordinator
-            # Through `steps`, so that nothing keeps the first attempt in memory after a conflict.
-            self._sessions.begin(
-                name,
-                token.anchor,
-                lambda body: coordinator.transact(body, token, cast("Rider | None", steps.tx)),
-                owned,
-            )
-            steps = self._sessions.open[name].steps
-            steps.tx = coordinator.begin(token)
+            self.begin(name, attempt, owned)
         session = self._sessions.use(name)
         return session, attempt if isinstance(attempt, bytes) else session.first_attempt
 

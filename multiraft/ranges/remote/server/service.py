@@ -69,6 +69,17 @@ class Service(BaseService):
         """Feeds between two pages, oldest first. One that was evicted is made again from its cursor."""
         self._feeds_bytes = 0
 
+    def owner_of(self, request: Message, /) -> int | None:
+        """Reads and writes need no task anyway. They wait in the batcher."""
+        if not isinstance(request, requests.Tx) or request.owner != self._host.address:
+            return None
+        return self._backend.group_at(request.routing_key()) if self._transactions.is_new(request) else None
+
+    def admit(self, request: Message, _owner: int, owned: set[Session], /) -> None:
+        assert isinstance(request, requests.Tx)
+        if self._transactions.is_new(request):
+            self._transactions.begin(request.name, request.attempt, owned, has_turn=True)
+
     def start(self, request: Message, waiter: Waiter, owned: set[Session], /) -> bool:
         if isinstance(request, requests.Tx):
             return request.owner == self._host.address and self._start_step(request, waiter, owned)
