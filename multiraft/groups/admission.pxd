@@ -14,15 +14,16 @@ cdef class Ticket:
 cdef class Admission:
     cdef public dict _tickets, _held, _abandoned
     cdef public int64_t running, waiting, _ended
-    cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at, _epoch
-    cdef public double _since_sum, _base_s, _loop_load, _worker_load, _disk_load
+    cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at
+    cdef public double _ages, _squares, _rate, _filled_at, _base_s, _loop_load, _worker_load, _disk_load
+    cdef public bint _is_batching
     cdef public object _host, patience, lines
 
     cpdef int64_t room(self, owner)
     @cython.locals(ticket=Ticket)
     cpdef Ticket enter(self, owner, int64_t count=*)
     cpdef wait(self, owner, request)
-    @cython.locals(count=int64_t)
+    @cython.locals(count=int64_t, age_s=double)
     cpdef _leave(self, Ticket ticket)
     cpdef int64_t _extra(self, owner)
     cpdef int64_t _share(self)

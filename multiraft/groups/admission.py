@@ -24,13 +24,15 @@ DELAY_S_MIN, DELAY_S_MAX = 0.05, 0.3
 callers give up: then it is this part of their timeout."""
 import os
 
-TIMEOUT_PART: Final = float(os.environ.get("TP", 0.25))
-DELAY_S_MAX = float(os.environ.get("DM", 0.3))
+TIMEOUT_PART: Final = float(os.environ.get("TP", 0.45))
+LOT = float(os.environ.get('LOT',0.2))
+DELAY_S_MAX = float(os.environ.get("DM", 0.6))
 LIMIT_MIN, LIMIT_FIRST, NO_LIMIT = 3, 256, 1 << 40
 LOOK_S, LATE_S = 0.01, 0.003
 """The event loop counts as busy while a timer of the first length is late by the second."""
 BUSY_PART, BUSY_S = 0.6, 0.15
 """The host is busy if it was for this part of about so long."""
+RATE_S, HEADROOM = 0.7, 1.75
 LAPSE_S: Final = 2.0
 """A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
 IDLE_S: Final = 5.0
@@ -115,9 +117,11 @@ class Admission:
         self._tickets: dict[Ticket, None] = {}
         self._held: dict[GroupId, int] = {}
         self._abandoned: dict[GroupId, list[Ticket]] = {}
-        self._now = self._looked_at = self._swept_at = self._epoch = host.clock.now()
-        self._since_sum = 0.0
-        """Of the requests in progress, in seconds after `_epoch`."""
+        self._now = self._looked_at = self._swept_at = self._filled_at = host.clock.now()
+        self._ages = self._squares = 0.0
+        """Sums over the requests that have ended since the last look."""
+        self._rate = 0.0
+        self._is_batching = False
         self._base_s = 0.0
         """The latency with next to nothing in progress, if the limit has ever been that low."""
         self._loop_load = self._worker_load = self._disk_load = 0.0
@@ -137,7 +141,6 @@ class Admission:
         ticket._admission, ticket._owner, ticket._count, ticket._since = self, owner, count, self._now
         self._tickets[ticket] = None
         self._held[owner] = self._held.get(owner, 0) + count
-        self._since_sum += count * (self._now - self._epoch)
         self.running += count
         return ticket
 
@@ -155,7 +158,7 @@ class Admission:
 
     def open(self) -> None:
         """The host stops: start everything, so that it ends as other requests do."""
-        self.limit = NO_LIMIT
+        self.limit, self._is_batching = NO_LIMIT, False
         self._fill()
 
     def _wake(self) -> None:
@@ -171,7 +174,9 @@ class Admission:
             self._held[ticket._owner] = left
         else:
             del self._held[ticket._owner]
-        self._since_sum -= count * (ticket._since - self._epoch)
+        age_s = self._now - ticket._since
+        self._ages += count * age_s
+        self._squares += count * age_s * age_s
         self.running -= count
         self._ended += count
         if self._abandoned and ticket._owner in self._abandoned:
@@ -209,33 +214,24 @@ class Admission:
 
     def look(self, now: float, disk_is_behind: bool) -> None:
         """Adjust the limit, and start what it allows."""
-        self._now = now
+        passed_s, self._now = now - self._now, now
         while self._tickets and (oldest := next(iter(self._tickets)))._since < now - LAPSE_S:
             oldest.end()
-        if self.running:
-            self.latency_s = 2 * (now - self._epoch - self._since_sum / self.running)
-        else:
-            self.latency_s, self._since_sum, self._epoch = 0.0, 0.0, now
-        is_idle = False
         if now >= min(self._timer_at, self._looked_at + BUSY_S):
-            is_idle = self._measure(now, disk_is_behind)
-        self._adjust(is_idle)
+            self._measure_load(now, disk_is_behind)
+        self._adjust(passed_s)
         if self.waiting:
             if now >= self._swept_at + max(SWEEP_S, self.waiting / SWEPT_PER_S):
                 self._sweep(now)
             self._fill()
         if not self.waiting:
             self.delay_s = 0.0
-        if self._timer_at == inf and (self.waiting or (self.running > LIMIT_MIN and self._is_slow())):
+        if self._timer_at == inf and (self.waiting or self.running > max(LIMIT_MIN, self._finishes() / 2)):
             self._timer_at, self._looked_at = self._host.clock.now() + LOOK_S, now
             self._host.need_pass_in(LOOK_S)
         self.due_at = min(self._timer_at, now + LOOK_S if self.running else inf)
 
-    def _is_slow(self) -> bool:
-        return self.latency_s > min(DELAY_S_MAX, self.patience.seconds(self._now) * TIMEOUT_PART) / 2
-
-    def _measure(self, now: float, disk_is_behind: bool) -> bool:
-        """Returns whether the host has had time to spare, lately and just now."""
+    def _measure_load(self, now: float, disk_is_behind: bool) -> None:
         is_late = now >= self._timer_at + LATE_S
         workers_are_behind = False
         for owner in islice(self._held, SAMPLED_OWNERS):
@@ -245,30 +241,42 @@ class Admission:
         self._worker_load += weight * (workers_are_behind - self._worker_load)
         self._disk_load += weight * (disk_is_behind - self._disk_load)
         self._looked_at, self._timer_at = now, inf
-        return not (is_late or workers_are_behind or disk_is_behind or self._is_busy())
+        self._is_batching = is_late and self._is_busy()
+        if self.waiting and not (is_late or workers_are_behind or disk_is_behind or self._is_busy()):
+            self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
 
     def _is_busy(self) -> bool:
         return max(self._loop_load, self._worker_load, self._disk_load) >= BUSY_PART
 
-    def _adjust(self, is_idle: bool) -> None:
-        """Each request that has ended moves the limit, so that it takes one latency to be right."""
-        ended, self._ended, latency_s = self._ended, 0, self.latency_s
-        delay_s = min(DELAY_S_MAX, max(DELAY_S_MIN, self.patience.seconds(self._now) * TIMEOUT_PART))
-        target_s = self._base_s + delay_s
-        if is_idle and self.waiting:
-            self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
-        elif latency_s <= target_s:
+    def _target_s(self) -> float:
+        delay_s = self.patience.seconds(self._now) * TIMEOUT_PART
+        return self._base_s + min(DELAY_S_MAX, max(DELAY_S_MIN, delay_s))
+
+    def _finishes(self) -> float:
+        """How many requests end within the target."""
+        return self._rate * self._target_s()
+
+    def _adjust(self, passed_s: float) -> None:
+        """Each request that has ended moves the limit, so that it takes about one latency to be right."""
+        ended, self._ended, target_s = self._ended, 0, self._target_s()
+        self._rate = self._rate / (1 + passed_s / RATE_S) + ended / RATE_S
+        if not ended:
+            return
+        if self._ages:
+            latency_s, self._ages, self._squares = self._squares / self._ages, 0.0, 0.0
+            self.latency_s += (latency_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
+        latency_s, self._base_s = self.latency_s, min(self._base_s, self.latency_s)
+        # The last terms favour small limits, so hosts that share a bottleneck come to equal ones.
+        if latency_s <= target_s:
             if self.waiting or self.limit < LIMIT_FIRST:
-                self.limit += ended * min(1.0, 1 - latency_s / target_s + LIMIT_MIN / self.limit)
-        elif ended and self._is_busy():
-            # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
-            limit = min(self.limit, self.running + ended)
-            limit += ended * max(-0.5, target_s / latency_s - 1 + LIMIT_MIN / limit / 2)
-            self.limit = max(LIMIT_MIN, limit)
-            if limit <= LIMIT_MIN + 1 and self.running <= LIMIT_MIN:  # the network, or the program's tasks
-                self._base_s = latency_s / 2
-        if ended and self.running:
-            self._base_s = min(self._base_s, latency_s)
+                self.limit += ended * min(1.0, 1 - latency_s / target_s + 1 / self.limit)
+        elif self._is_busy():
+            limit = min(self.limit, self.running + ended) if not self.waiting else self.limit
+            self.limit = max(LIMIT_MIN, limit + ended * max(-0.5, target_s / latency_s - 1 + 1 / limit))
+            if self.limit <= LIMIT_MIN + 1 and self.running <= LIMIT_MIN:  # the network, or other tasks
+                self._base_s = latency_s
+        if self._is_busy() and self.limit < NO_LIMIT:  # when a surge begins, the latency lags behind it
+            self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
 
     def _sweep(self, now: float) -> None:
         """Callers leave without telling this class."""
@@ -290,14 +298,19 @@ class Admission:
     def _fill(self) -> None:
         """Owners take turns. Those with only hopeless requests get one when no other owner wants it."""
         lines, now, patience = self.lines, self._now, self.patience
-        passed, is_choosy = 0, True
-        while lines and (self.running < self.limit or self._share() or self._worker_load >= BUSY_PART):
+        passed, is_choosy, limit = 0, True, int(self.limit)
+        # Requests that start together share passes, frames and syncs at each of their steps.
+        if self._is_batching and self.running > LOT * limit and now < self._filled_at + self._target_s():
+            limit = 0
+        elif self.running < limit:
+            self._filled_at = now
+        while lines and (self.running < limit or self._share() or self._worker_load >= BUSY_PART):
             if passed >= len(lines):
-                if not is_choosy or self.running + 1 > self.limit:
+                if not is_choosy or self.running >= limit:
                     return
                 passed, is_choosy = 0, False
             owner = next(iter(lines))
-            line, free = lines[owner], int(self.limit) - self.running
+            line, free = lines[owner], limit - self.running
             room = max(1, free // len(lines)) if free > 0 else self._extra(owner)
             lines.move_to_end(owner)
             oldest_s, newest_s = now - line[0][0], now - line[-1][0]
