@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t
 @cython.final
 cdef class Ticket:
     cdef public Admission _admission
-    cdef public int64_t _count
+    cdef public int64_t _count, stretch
     cdef public double _since
     cdef public object _owner
 
@@ -17,7 +17,7 @@ cdef class Admission:
     cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at
     cdef public double _ages, _squares, _rate, _filled_at, _base_s, _loop_load, _worker_load, _disk_load
     cdef public bint _is_batching
-    cdef public object _host, patience, lines
+    cdef public object _host, _read_clock, patience, lines
 
     cpdef int64_t room(self, owner)
     @cython.locals(ticket=Ticket)

@@ -19,20 +19,19 @@ from multiraft.interfaces import Clock
 from multiraft.runtime.patience import Patience
 from multiraft.types import GroupId
 
-DELAY_S_MIN, DELAY_S_MAX = 0.05, 0.3
-"""How long requests may queue once they are in progress. Batches grow with it, so it is short only while
-callers give up: then it is this part of their timeout."""
-import os
-
-TIMEOUT_PART: Final = float(os.environ.get("TP", 0.45))
-LOT = float(os.environ.get('LOT',0.2))
-DELAY_S_MAX = float(os.environ.get("DM", 0.6))
+DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.3, 0.25
+"""The target: how long requests may be in progress. While callers give up, this part of their timeout."""
+BASE_FACTOR: Final = 2.5
+"""The target is at least this multiple of the best latency. Fewer requests would not be much quicker."""
+LOT_PART: Final = 0.2
+"""On a busy event loop, waiting requests start when only this part of the limit is in progress."""
 LIMIT_MIN, LIMIT_FIRST, NO_LIMIT = 3, 256, 1 << 40
 LOOK_S, LATE_S = 0.01, 0.003
 """The event loop counts as busy while a timer of the first length is late by the second."""
 BUSY_PART, BUSY_S = 0.6, 0.15
 """The host is busy if it was for this part of about so long."""
 RATE_S, HEADROOM = 0.7, 1.75
+"""The limit is at most this multiple of what ends within the target, at the rate of about so long."""
 LAPSE_S: Final = 2.0
 """A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
 IDLE_S: Final = 5.0
@@ -40,6 +39,8 @@ IDLE_S: Final = 5.0
 SWEEP_S: Final = 0.05
 SWEPT_PER_S: Final = 100_000
 SAMPLED_OWNERS: Final = 16
+STEPS_STRETCH: Final = 2
+"""For a request with several steps. It needs more company for batches of the same size."""
 GAVE_UP: Final = "its caller has given up"
 
 
@@ -68,9 +69,10 @@ class Host(Protocol):
 
 
 class Ticket:
-    """Requests of one owner that are in progress."""
+    """Requests of one owner that are in progress. They may take `stretch` times the target."""
 
-    __slots__ = ("_admission", "_count", "_owner", "_since")
+    __slots__ = ("_admission", "_count", "_owner", "_since", "stretch")
+    stretch: int
     _admission: Admission
     _count: int
     _owner: GroupId
@@ -107,7 +109,7 @@ class Admission:
     """
 
     def __init__(self, host: Host) -> None:
-        self._host = host
+        self._host, self._read_clock = host, host.clock.now
         self.patience = Patience()
         self.lines: OrderedDict[GroupId, deque[tuple[float, Queued]]] = OrderedDict()
         self.limit: float = LIMIT_FIRST
@@ -122,8 +124,8 @@ class Admission:
         """Sums over the requests that have ended since the last look."""
         self._rate = 0.0
         self._is_batching = False
-        self._base_s = 0.0
-        """The latency with next to nothing in progress, if the limit has ever been that low."""
+        self._base_s = LAPSE_S
+        """The best latency."""
         self._loop_load = self._worker_load = self._disk_load = 0.0
 
     # --- requests ---------------------------------------------------------------------------------
@@ -139,6 +141,7 @@ class Admission:
             self._wake()
         ticket = Ticket.__new__(Ticket)  # compiled, no call
         ticket._admission, ticket._owner, ticket._count, ticket._since = self, owner, count, self._now
+        ticket.stretch = 1
         self._tickets[ticket] = None
         self._held[owner] = self._held.get(owner, 0) + count
         self.running += count
@@ -147,7 +150,7 @@ class Admission:
     def wait(self, owner: GroupId, request: Queued) -> None:
         if (line := self.lines.get(owner)) is None:
             line = self.lines[owner] = deque()
-        line.append((self._host.clock.now(), request))
+        line.append((self._read_clock(), request))
         self.waiting += 1
         if self._timer_at == inf:
             self._host.need_pass()
@@ -162,9 +165,9 @@ class Admission:
         self._fill()
 
     def _wake(self) -> None:
-        now = self._host.clock.now()
+        now = self._read_clock()
         if now > self._now + IDLE_S and self.limit < NO_LIMIT:
-            self.limit, self._base_s = LIMIT_FIRST, 0.0
+            self.limit, self._base_s, self._rate, self.latency_s = LIMIT_FIRST, LAPSE_S, 0.0, 0.0
         self._now, self.due_at = now, now + LOOK_S
 
     def _leave(self, ticket: Ticket) -> None:
@@ -174,11 +177,12 @@ class Admission:
             self._held[ticket._owner] = left
         else:
             del self._held[ticket._owner]
-        age_s = self._now - ticket._since
+        age_s = (self._read_clock() - ticket._since) / ticket.stretch
         self._ages += count * age_s
         self._squares += count * age_s * age_s
         self.running -= count
         self._ended += count
+        self._rate += count * ticket.stretch / RATE_S
         if self._abandoned and ticket._owner in self._abandoned:
             self._end_abandoned(ticket)
         if self.due_at and self.waiting:
@@ -227,7 +231,7 @@ class Admission:
         if not self.waiting:
             self.delay_s = 0.0
         if self._timer_at == inf and (self.waiting or self.running > max(LIMIT_MIN, self._finishes() / 2)):
-            self._timer_at, self._looked_at = self._host.clock.now() + LOOK_S, now
+            self._timer_at, self._looked_at = self._read_clock() + LOOK_S, now
             self._host.need_pass_in(LOOK_S)
         self.due_at = min(self._timer_at, now + LOOK_S if self.running else inf)
 
@@ -241,7 +245,7 @@ class Admission:
         self._worker_load += weight * (workers_are_behind - self._worker_load)
         self._disk_load += weight * (disk_is_behind - self._disk_load)
         self._looked_at, self._timer_at = now, inf
-        self._is_batching = is_late and self._is_busy()
+        self._is_batching = self._loop_load >= BUSY_PART
         if self.waiting and not (is_late or workers_are_behind or disk_is_behind or self._is_busy()):
             self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
 
@@ -250,7 +254,7 @@ class Admission:
 
     def _target_s(self) -> float:
         delay_s = self.patience.seconds(self._now) * TIMEOUT_PART
-        return self._base_s + min(DELAY_S_MAX, max(DELAY_S_MIN, delay_s))
+        return max(BASE_FACTOR * self._base_s, min(DELAY_S_MAX, delay_s), DELAY_S_MIN)
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
@@ -258,23 +262,23 @@ class Admission:
 
     def _adjust(self, passed_s: float) -> None:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""
-        ended, self._ended, target_s = self._ended, 0, self._target_s()
-        self._rate = self._rate / (1 + passed_s / RATE_S) + ended / RATE_S
+        ended, self._ended = self._ended, 0
+        self._rate /= 1 + min(passed_s, RATE_S) / RATE_S
         if not ended:
             return
-        if self._ages:
-            latency_s, self._ages, self._squares = self._squares / self._ages, 0.0, 0.0
-            self.latency_s += (latency_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
-        latency_s, self._base_s = self.latency_s, min(self._base_s, self.latency_s)
-        # The last terms favour small limits, so hosts that share a bottleneck come to equal ones.
+        latest_s, self._ages, self._squares = self._squares / (self._ages or 1), 0.0, 0.0
+        self.latency_s += (latest_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
+        self._base_s = min(self._base_s, latest_s)
+        latency_s, target_s = self.latency_s, self._target_s()
         if latency_s <= target_s:
+            # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
             if self.waiting or self.limit < LIMIT_FIRST:
                 self.limit += ended * min(1.0, 1 - latency_s / target_s + 1 / self.limit)
         elif self._is_busy():
-            limit = min(self.limit, self.running + ended) if not self.waiting else self.limit
-            self.limit = max(LIMIT_MIN, limit + ended * max(-0.5, target_s / latency_s - 1 + 1 / limit))
-            if self.limit <= LIMIT_MIN + 1 and self.running <= LIMIT_MIN:  # the network, or other tasks
-                self._base_s = latency_s
+            limit = self.limit if self.waiting else min(self.limit, self.running + ended)
+            self.limit = max(LIMIT_MIN, limit - ended * min(0.5, max(0.1, 1 - target_s / latency_s)))
+            if self.limit == LIMIT_MIN >= self.running:  # so the best latency has risen
+                self._base_s = latency_s / 2
         if self._is_busy() and self.limit < NO_LIMIT:  # when a surge begins, the latency lags behind it
             self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
 
@@ -300,9 +304,13 @@ class Admission:
         lines, now, patience = self.lines, self._now, self.patience
         passed, is_choosy, limit = 0, True, int(self.limit)
         # Requests that start together share passes, frames and syncs at each of their steps.
-        if self._is_batching and self.running > LOT * limit and now < self._filled_at + self._target_s():
-            limit = 0
-        elif self.running < limit:
+        if (
+            self._is_batching
+            and self.running > LOT_PART * limit
+            and now < self._filled_at + 3 * self._target_s()
+        ):
+            return
+        if self.running < limit:
             self._filled_at = now
         while lines and (self.running < limit or self._share() or self._worker_load >= BUSY_PART):
             if passed >= len(lines):

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.groups.admission import Ticket
 from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
+from multiraft.groups.admission import Ticket
 from multiraft.records import Decoder
 from multiraft.remote import wire
 from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping, SlowDown, Withdraw

@@ -144,9 +144,7 @@ class Connection:
         if (buffered := frames.buffered()) != self._buffered:
             self._hold(buffered - self._buffered, force=buffered <= max(self._buffered, BATCH_BYTES))
             self._buffered = buffered
-        refusal = (
-            HostClosed("the host is closing the connection") if self._is_closing else self._service.refusal()
-        )
+        refusal = self._refusal()
         if self._guided is not None:
             self._service.guide.look()
         for id_, body in bodies:
@@ -164,6 +162,11 @@ class Connection:
             if (asked := self._service.slow_down()) is not None:
                 self._add(wire.SLOW_DOWN_ID, asked)
                 self._writer.wake()
+
+    def _refusal(self) -> Exception | None:
+        return (
+            HostClosed("the host is closing the connection") if self._is_closing else self._service.refusal()
+        )
 
     def _start(self, request: _Request, body: bytes) -> None:
         try:
@@ -194,6 +197,9 @@ class Connection:
             admission.wait(request.owner, request)
 
     def start_admitted(self, request: _Request) -> None:
+        if request.owner is not None and (refusal := self._refusal()) is not None:
+            request.fail(refusal)  # a stopping host cannot wait for all of them
+            return
         try:
             if request.owner is not None:
                 request.ticket = self._service.admit(request.message, request.owner, self._sessions)

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.groups.admission import Ticket
 from multiraft.database_errors import (
     Abort,
     Conflict,
@@ -19,6 +18,7 @@ from multiraft.database_errors import (
     WatchConflict,
 )
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
+from multiraft.groups.admission import STEPS_STRETCH, Ticket
 from multiraft.groups.admitted import admitted
 from multiraft.groups.proposals import listens
 from multiraft.host.unexpected import failure
@@ -101,6 +101,8 @@ class Coordinator:
 
     async def run(self, request: Request) -> Any:
         """Run a batch that does not fit one entry of one range."""
+        if request.ticket is not None:
+            request.ticket.stretch = STEPS_STRETCH
         if not request.write:
             return await self._transact(partial(_read_batch, request), None)
         token, age = request.token, request.age or self._sender.proposer.new_id()
@@ -259,7 +261,9 @@ class Coordinator:
         self, body: Body, token: Token | None, begun: Rider | None = None, ticket: Ticket | None = None
     ) -> Any:
         """A transaction is admitted once, as a whole: its reads are too cheap to say what it will cost."""
-        with ticket or await admitted(self._admission, self._owner(token)):
+        ticket = ticket or await admitted(self._admission, self._owner(token))
+        ticket.stretch = STEPS_STRETCH
+        with ticket:
             return await self._transact(body, token, begun)
 
     async def _transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:
