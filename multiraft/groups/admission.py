@@ -264,7 +264,7 @@ class Admission:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""
         ended, self._ended = self._ended, 0
         self._rate /= 1 + min(passed_s, RATE_S) / RATE_S
-        if not ended:
+        if not ended or self.limit == NO_LIMIT:
             return
         latest_s, self._ages, self._squares = self._squares / (self._ages or 1), 0.0, 0.0
         self.latency_s += (latest_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
@@ -279,7 +279,7 @@ class Admission:
             self.limit = max(LIMIT_MIN, limit - ended * min(0.5, max(0.1, 1 - target_s / latency_s)))
             if self.limit == LIMIT_MIN >= self.running:  # so the best latency has risen
                 self._base_s = latency_s / 2
-        if self._is_busy() and self.limit < NO_LIMIT:  # when a surge begins, the latency lags behind it
+        if self._is_busy():  # when a surge begins, the latency lags behind it
             self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
 
     def _sweep(self, now: float) -> None:

@@ -183,9 +183,13 @@ class BenchHost:
             runner=self,
         )
         self.scheduler = Scheduler(self.config, environment)
+        self.scheduler.admission.open()  # these tests fill the passes themselves
         self.registry = Registry(self.scheduler, environment)
         self.recovery = Recovery(self.scheduler, environment, self.registry)
         self.registry.load_groups()
+
+    def wake_in(self, seconds):
+        pass
 
     def wake(self) -> None:
         """Tests run the passes."""

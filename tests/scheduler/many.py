@@ -130,6 +130,9 @@ class Hosts:
     def now(self) -> float:
         return self.clock_s
 
+    def wake_in(self, seconds):
+        pass
+
     def wake(self) -> None:
         self._woken = True
 
@@ -202,6 +205,7 @@ class Hosts:
         scheduler = Scheduler(
             HostConfig(data_dir="/data", listen=address, max_pass_s=self.max_pass_s), environment
         )
+        scheduler.admission.open()  # these tests fill the passes themselves
         self.registries[scheduler] = Registry(scheduler, environment)
         door.scheduler = scheduler
         return scheduler

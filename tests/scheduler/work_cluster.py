@@ -114,12 +114,16 @@ class WorkHost:
             runner=self,
         )
         self.scheduler = Scheduler(config, environment)
+        self.scheduler.admission.open()  # these tests fill the passes themselves
         self.registry = Registry(self.scheduler, environment)
         files.fault = self._asked
 
     def __getattr__(self, name: str) -> object:
         """What the network calls is the scheduler's."""
         return getattr(self.scheduler, name)
+
+    def wake_in(self, seconds):
+        pass
 
     def wake(self) -> None:
         self.awake = True
