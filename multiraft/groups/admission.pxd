@@ -5,25 +5,26 @@ from libc.stdint cimport int64_t
 cdef class Ticket:
     cdef public Admission _admission
     cdef public int64_t _count, stretch
-    cdef public double _since
+    cdef public double _since, _age_s, _aged_at
     cdef public object _owner
 
-    cpdef end(self)
+    cpdef end(self, int64_t count=*)
 
 @cython.final
 cdef class Admission:
+    cdef public Ticket _shared
     cdef public dict _tickets, _held, _abandoned
     cdef public int64_t running, waiting, _ended
-    cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at
-    cdef public double _ages, _squares, _rate, _filled_at, _base_s, _loop_load, _worker_load, _disk_load
+    cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at, _filled_at
+    cdef public double _ages, _squares, _rate, _stretch, _base_s, _loop_load, _worker_load, _disk_load
     cdef public bint _is_batching
-    cdef public object _host, _read_clock, patience, lines
+    cdef public object _host, _read_clock, _last_owner, patience, lines
 
     cpdef int64_t room(self, owner)
     @cython.locals(ticket=Ticket)
     cpdef Ticket enter(self, owner, int64_t count=*)
+    cpdef Ticket join(self, owner, int64_t count)
     cpdef wait(self, owner, request)
-    @cython.locals(count=int64_t, age_s=double)
-    cpdef _leave(self, Ticket ticket)
+    cpdef _leave(self, Ticket ticket, int64_t count)
     cpdef int64_t _extra(self, owner)
     cpdef int64_t _share(self)

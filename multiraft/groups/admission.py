@@ -19,12 +19,12 @@ from multiraft.interfaces import Clock
 from multiraft.runtime.patience import Patience
 from multiraft.types import GroupId
 
-DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.3, 0.25
+DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.5, 0.25
 """The target: how long requests may be in progress. While callers give up, this part of their timeout."""
 BASE_FACTOR: Final = 2.5
 """The target is at least this multiple of the best latency. Fewer requests would not be much quicker."""
 LOT_PART: Final = 0.2
-"""On a busy event loop, waiting requests start when only this part of the limit is in progress."""
+"""On a busy event loop, requests with several steps start when only this part of the limit is in progress."""
 LIMIT_MIN, LIMIT_FIRST, NO_LIMIT = 3, 256, 1 << 40
 LOOK_S, LATE_S = 0.01, 0.003
 """The event loop counts as busy while a timer of the first length is late by the second."""
@@ -69,19 +69,18 @@ class Host(Protocol):
 
 
 class Ticket:
-    """Requests of one owner that are in progress. They may take `stretch` times the target."""
+    """Requests in progress that started together. They may take `stretch` times the target."""
 
-    __slots__ = ("_admission", "_count", "_owner", "_since", "stretch")
-    stretch: int
-    _admission: Admission
-    _count: int
-    _owner: GroupId
-    _since: float
+    __slots__ = ("_admission", "_age_s", "_aged_at", "_count", "_owner", "_since", "stretch")
 
-    def end(self) -> None:
-        """A second call does nothing."""
+    def __init__(self, admission: Admission, owner: GroupId | None) -> None:
+        self._admission, self._owner, self._since = admission, owner, admission._now
+        self._count, self.stretch, self._age_s, self._aged_at = 0, 1, 0.0, -inf
+
+    def end(self, count: int = NO_LIMIT) -> None:
+        """So many have ended, or all."""
         if self._count:
-            self._admission._leave(self)
+            self._admission._leave(self, min(count, self._count))
 
     def __enter__(self) -> None:
         pass
@@ -118,11 +117,13 @@ class Admission:
         self.latency_s = self.delay_s = 0.0
         self._tickets: dict[Ticket, None] = {}
         self._held: dict[GroupId, int] = {}
-        self._abandoned: dict[GroupId, list[Ticket]] = {}
+        self._abandoned: dict[GroupId | None, list[Ticket]] = {}
         self._now = self._looked_at = self._swept_at = self._filled_at = host.clock.now()
         self._ages = self._squares = 0.0
         """Sums over the requests that have ended since the last look."""
-        self._rate = 0.0
+        self._rate, self._stretch = 0.0, 1.0
+        self._shared: Ticket | None = None
+        self._last_owner: GroupId = 0
         self._is_batching = False
         self._base_s = LAPSE_S
         """The best latency."""
@@ -132,20 +133,32 @@ class Admission:
 
     def room(self, owner: GroupId) -> int:
         """How many of the owner's requests may start now. If none, they must `wait`."""
-        if self.lines:
+        if self.waiting:
             return 0 if owner in self.lines else self._extra(owner)
         return int(self.limit) - self.running if self.running + 1 <= self.limit else self._extra(owner)
 
-    def enter(self, owner: GroupId, count: int = 1) -> Ticket:
+    def enter(self, owner: GroupId | None, count: int = 1) -> Ticket:
         if self.due_at == inf:
             self._wake()
-        ticket = Ticket.__new__(Ticket)  # compiled, no call
-        ticket._admission, ticket._owner, ticket._count, ticket._since = self, owner, count, self._now
-        ticket.stretch = 1
+        ticket = Ticket(self, owner)
+        ticket._count = count
         self._tickets[ticket] = None
-        self._held[owner] = self._held.get(owner, 0) + count
+        if owner is not None:
+            self._held[owner] = self._held.get(owner, 0) + count
         self.running += count
         return ticket
+
+    def join(self, owner: GroupId, count: int) -> Ticket:
+        """A cheaper `enter`, if exactly `count` are ended later. While nothing waits, tickets are shared."""
+        self._last_owner = owner
+        if self.waiting:
+            return self.enter(owner, count)
+        if self._shared is None or not self._shared._count:
+            self._shared = self.enter(None, count)
+        else:
+            self._shared._count += count
+            self.running += count
+        return self._shared
 
     def wait(self, owner: GroupId, request: Queued) -> None:
         if (line := self.lines.get(owner)) is None:
@@ -170,21 +183,25 @@ class Admission:
             self.limit, self._base_s, self._rate, self.latency_s = LIMIT_FIRST, LAPSE_S, 0.0, 0.0
         self._now, self.due_at = now, now + LOOK_S
 
-    def _leave(self, ticket: Ticket) -> None:
-        count, ticket._count = ticket._count, 0
-        del self._tickets[ticket]
-        if left := self._held[ticket._owner] - count:
-            self._held[ticket._owner] = left
-        else:
-            del self._held[ticket._owner]
-        age_s = (self._read_clock() - ticket._since) / ticket.stretch
-        self._ages += count * age_s
-        self._squares += count * age_s * age_s
+    def _leave(self, ticket: Ticket, count: int) -> None:
+        if ticket._aged_at != self._now:
+            ticket._aged_at, ticket._age_s = self._now, (self._read_clock() - ticket._since) / ticket.stretch
+        self._ages += count * ticket._age_s
+        self._squares += count * ticket._age_s * ticket._age_s
+        self._rate += count * ticket.stretch
+        self._stretch += (ticket.stretch - self._stretch) / 16
         self.running -= count
         self._ended += count
-        self._rate += count * ticket.stretch / RATE_S
-        if self._abandoned and ticket._owner in self._abandoned:
-            self._end_abandoned(ticket)
+        ticket._count -= count
+        if not ticket._count:
+            del self._tickets[ticket]
+        if ticket._owner is not None:
+            if left := self._held[ticket._owner] - count:
+                self._held[ticket._owner] = left
+            else:
+                del self._held[ticket._owner]
+            if self._abandoned and ticket._owner in self._abandoned:
+                self._end_abandoned(ticket)
         if self.due_at and self.waiting:
             self.due_at = 0.0
             self._host.need_pass()
@@ -201,6 +218,9 @@ class Admission:
 
     def _linger(self, ticket: Ticket) -> None:
         self._abandoned.setdefault(ticket._owner, []).append(ticket)
+        self.was_in_vain(ticket)
+
+    def was_in_vain(self, ticket: Ticket) -> None:
         if self.waiting and self.patience.seconds(self._now) == inf:  # the first to give up are in progress
             self.gives_up_after(self._now - ticket._since + self.delay_s)
 
@@ -218,7 +238,7 @@ class Admission:
 
     def look(self, now: float, disk_is_behind: bool) -> None:
         """Adjust the limit, and start what it allows."""
-        passed_s, self._now = now - self._now, now
+        passed_s, self._now, self._shared = now - self._now, now, None
         while self._tickets and (oldest := next(iter(self._tickets)))._since < now - LAPSE_S:
             oldest.end()
         if now >= min(self._timer_at, self._looked_at + BUSY_S):
@@ -237,7 +257,7 @@ class Admission:
 
     def _measure_load(self, now: float, disk_is_behind: bool) -> None:
         is_late = now >= self._timer_at + LATE_S
-        workers_are_behind = False
+        workers_are_behind = self._host.waits_for_worker(self._last_owner)
         for owner in islice(self._held, SAMPLED_OWNERS):
             workers_are_behind |= self._host.waits_for_worker(owner)
         weight = min(1.0, (now - self._looked_at) / BUSY_S)
@@ -245,7 +265,7 @@ class Admission:
         self._worker_load += weight * (workers_are_behind - self._worker_load)
         self._disk_load += weight * (disk_is_behind - self._disk_load)
         self._looked_at, self._timer_at = now, inf
-        self._is_batching = self._loop_load >= BUSY_PART
+        self._is_batching = self._loop_load >= BUSY_PART and self._stretch > (1 + STEPS_STRETCH) / 2
         if self.waiting and not (is_late or workers_are_behind or disk_is_behind or self._is_busy()):
             self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
 
@@ -258,7 +278,7 @@ class Admission:
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
-        return self._rate * self._target_s()
+        return self._rate / RATE_S * self._target_s()
 
     def _adjust(self, passed_s: float) -> None:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Generator
 from typing import Any
 
 import outcome
+from trio import current_effective_deadline, current_time
 from trio.lowlevel import Abort, Task, current_task, reschedule
 
 from multiraft.errors import fresh
@@ -23,6 +24,9 @@ class ParkedTask:
         self._task: Task | None = current_task()
         self.times: tuple[float, float] | None = None
         """When it began and its deadline, in trio's time, if it may have to wait for admission."""
+
+    def note_deadline(self) -> None:
+        self.times = current_time(), current_effective_deadline()
 
     @property
     def listening(self) -> bool:

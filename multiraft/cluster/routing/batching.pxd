@@ -47,6 +47,7 @@ cdef class Batcher:
     cdef public dict _reserved
 
     cpdef submit(self, Routed request, Order order=*)
+    cpdef _count(self, Routed request, range_)
     cpdef _admit(self, Routed request, range_)
     cpdef schedule(self)
     @cython.locals(batch=Batch)

@@ -180,8 +180,14 @@ class Batcher:
         else:
             self._admission.wait(range_.group, _WaitingRequest(self, request))
 
+    def _count(self, request: Routed, range_: Range) -> None:
+        if request.span is None:
+            request.ticket = self._admission.join(range_.group, 1)
+        else:  # it may turn out to have several steps
+            request.ticket = self._admission.enter(range_.group)
+
     def _admit(self, request: Routed, range_: Range) -> None:
-        request.ticket = self._admission.enter(range_.group)
+        self._count(request, range_)
         self._add(request, range_)
 
     def _take_reserve(self, request: Routed) -> bool:
@@ -246,7 +252,7 @@ class Batcher:
             order.room = -1
             self._admission.wait(range_.group, _WaitingPipeline(self, order))
             return False
-        request.ticket = self._admission.enter(range_.group)
+        self._count(request, range_)
         if stream is None:
             if not order.active and len(order.streams) >= IDLE_STREAMS_MAX:
                 order.streams.clear()
@@ -315,7 +321,7 @@ class Batcher:
             and request.ticket is not None
             and not getattr(request.waiter, "listening", True)
         ):
-            request.ticket.abandon()
+            self._admission.was_in_vain(request.ticket)
         try:
             request.waiter.resolve(value)
         except Exception as error:
@@ -350,7 +356,7 @@ class Batcher:
     def _ended(self, request: Routed) -> None:
         self.pending_bytes -= request.size + REQUEST_BYTES
         if request.ticket is not None:
-            request.ticket.end()
+            request.ticket.end(1)
         if self._reserved and request in self._reserved:
             self._reserve.give_back(*self._reserved.pop(request))
         stream = request.stream

@@ -101,7 +101,7 @@ class Coordinator:
 
     async def run(self, request: Request) -> Any:
         """Run a batch that does not fit one entry of one range."""
-        if request.ticket is not None:
+        if request.ticket is not None and request.span is not None:
             request.ticket.stretch = STEPS_STRETCH
         if not request.write:
             return await self._transact(partial(_read_batch, request), None)
