@@ -19,11 +19,11 @@ from multiraft.interfaces import Clock
 from multiraft.runtime.patience import Patience
 from multiraft.types import GroupId
 
-DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.5, 0.25
+DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.4, 0.28
 """The target: how long requests may be in progress. While callers give up, this part of their timeout."""
 BASE_FACTOR: Final = 2.5
 """The target is at least this multiple of the best latency. Fewer requests would not be much quicker."""
-LOT_PART: Final = 0.2
+LOT_PART: Final = 0.1
 """On a busy event loop, requests with several steps start when only this part of the limit is in progress."""
 LIMIT_MIN, LIMIT_FIRST, NO_LIMIT = 3, 256, 1 << 40
 LOOK_S, LATE_S = 0.01, 0.003
@@ -232,6 +232,8 @@ class Admission:
         return max(0, self._share() - self._held.get(owner, 0))
 
     def _share(self) -> int:
+        if not self.waiting or (self._tickets and next(iter(self._tickets))._owner is None):
+            return 0  # who has the shared tickets is not known
         return int(self.limit) // (len(self._held) + len(self.lines) + 1)
 
     # --- in passes --------------------------------------------------------------------------------
@@ -298,7 +300,7 @@ class Admission:
             limit = self.limit if self.waiting else min(self.limit, self.running + ended)
             self.limit = max(LIMIT_MIN, limit - ended * min(0.5, max(0.1, 1 - target_s / latency_s)))
             if self.limit == LIMIT_MIN >= self.running:  # so the best latency has risen
-                self._base_s = latency_s / 2
+                self._base_s = min(latency_s, self.patience.seconds(self._now) / 2) / 2
         if self._is_busy():  # when a surge begins, the latency lags behind it
             self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
 

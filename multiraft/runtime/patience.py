@@ -30,8 +30,8 @@ class Patience:
             self._longest_s, self._longest_until = waited_s, now + MEMORY_S
 
     def seconds(self, now: float) -> float:
-        """How long callers wait at present."""
-        return self._typical_s if now < self._until else inf
+        """How long callers wait at present. Many have spent some of their time in an earlier queue."""
+        return (self._typical_s + max(self._typical_s, self._longest_s)) / 2 if now < self._until else inf
 
     def is_hopeless(self, waited_s: float, now: float) -> bool:
         """Whether the caller would probably leave before its result is there."""
