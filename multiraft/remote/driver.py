@@ -117,8 +117,9 @@ class Semaphore:
             return
         now, times = time.monotonic(), self._waiting.values()
         oldest_s, newest_s = now - next(iter(times)), now - next(reversed(times))
-        if kind is not None and not issubclass(kind, Exception):
-            # In a standing queue each caller gets its place just before it gives up.
+        if kind is not None and not issubclass(kind, Exception) and self._patience.seconds(now) == math.inf:
+            # In a standing queue each caller gets its place just before it gives up. This is only a first
+            # guess: the oldest may have no timeout, and could never outlast one that grows with its wait.
             self._patience.gave_up(oldest_s, now)
         is_oldest = self._is_lock or self._patience.takes_oldest(oldest_s, newest_s, now)
         wake(self._waiting.popitem(last=not is_oldest)[0])
