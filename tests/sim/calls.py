@@ -24,6 +24,7 @@ from tests.sim.host import SimHost
 from tests.sim.invariants import Invariants
 from tests.sim.pieces import small_pieces
 from tests.sim.plan import draw_host_faults, draw_plan
+from tests.sim.tight import tight_admission
 from tests.unexpected import nothing_unexpected
 
 LEFT_OUT = ("pause", "disk_error", "lose_folder", "move")
@@ -146,6 +147,7 @@ def simulate_calls(seed, *, sink=None, lines=60):
     try:
         with (
             small_pieces(wanted=cluster.plan.clock_step_s > 0),
+            tight_admission(seed),
             without_real_resources(),
             nothing_unexpected(),
         ):

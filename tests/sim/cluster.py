@@ -26,11 +26,14 @@ from tests.sim.merges import Merges
 from tests.sim.pieces import small_pieces
 from tests.sim.plan import Plan, draw_plan
 from tests.sim.splits import Splits
+from tests.sim.tight import tight_admission
 
 RECOVERY_ELECTIONS = 30
 """Longest election timeouts that everything may take to work again once all is whole."""
 
 STEPS_MAX = 2_000_000
+
+NOTHING_ADMITTED = "no request waits for admission or counts as running"
 
 
 class SimulationFailed(AssertionError):
@@ -167,6 +170,7 @@ class Cluster:
         yield from self._require(
             "every host is up", bound, lambda: all(host.scheduler for host in self.hosts)
         )
+        yield from self._require(NOTHING_ADMITTED, bound, self._nothing_is_admitted)
         yield from self._leftovers(self.world.now + bound)
         for group in self.group_ids:
             last = self._members_of(group)[0].machines[group].state
@@ -257,6 +261,10 @@ class Cluster:
         if changes and not self.plan.lossy:
             return False
         return not any(isinstance(call, Read) or not self.plan.lossy for call in calls)
+
+    def _nothing_is_admitted(self) -> bool:
+        admissions = [host.scheduler.admission for host in self.hosts if host.scheduler is not None]
+        return not any(each.waiting or each.lines or each.running for each in admissions)
 
     def _belongs(self, host: SimHost, group_id: GroupId) -> bool:
         """Whether the host has a member of the group, or one that knows better than to wait."""
@@ -419,7 +427,7 @@ def simulate(
     drawn = draw_plan(seed) if plan is None else plan
     cluster = Cluster(drawn, sink)
     try:
-        with small_pieces(wanted=drawn.clock_step_s > 0):
+        with small_pieces(wanted=drawn.clock_step_s > 0), tight_admission(drawn.seed):
             return cluster.run()
     except (Exception, Violation) as error:
         raise SimulationFailed(drawn, cluster, error, lines) from error

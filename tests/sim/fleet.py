@@ -29,7 +29,7 @@ from multiraft.testing.simulator.tasks import run_tasks, run_until
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim import state_rules
-from tests.sim.cluster import Cluster, Outcome, SimulationFailed
+from tests.sim.cluster import NOTHING_ADMITTED, Cluster, Outcome, SimulationFailed
 from tests.sim.consistency import start_cluster_check
 from tests.sim.ending import open_run
 from tests.sim.fleet_clients import FleetClients
@@ -41,6 +41,7 @@ from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
 from tests.sim.fleet_splits import FleetSplits
 from tests.sim.host import SimHost
 from tests.sim.pieces import small_pieces
+from tests.sim.tight import tight_admission
 from tests.unexpected import nothing_unexpected
 
 SETTLED_S: Final = 60.0
@@ -207,6 +208,7 @@ class Fleet(Cluster):
             self._look()
             await self._pass(self.plan.fault_s)
             await self._settle()
+            await self._need(NOTHING_ADMITTED, self._nothing_is_admitted)
             await self._need("the consistency check passes", start_cluster_check(self).is_set)
         return self._outcome()
 
@@ -330,6 +332,7 @@ def run_fleet(fleet: Fleet, lines: int = 60) -> Outcome:
     try:
         with ExitStack() as stack:
             stack.enter_context(small_pieces(wanted=drawn.clock_step_s > 0))
+            stack.enter_context(tight_admission(seed))
             patch = stack.enter_context(pytest.MonkeyPatch.context())
             stack.enter_context(without_real_resources())
             stack.enter_context(nothing_unexpected())

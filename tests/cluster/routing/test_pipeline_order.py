@@ -13,7 +13,7 @@ from multiraft.cluster.routing import batching
 from multiraft.cluster.routing.batching import Batcher, Order, Routed
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import ProposalDropped
-from multiraft.groups.admission import Admission
+from multiraft.groups import admission
 from tests.groups.passes import Passes
 
 LETTERS = [bytes([letter]) for letter in b"abcdefgh"]
@@ -24,7 +24,7 @@ class Write(Routed):
         self.keys, self.value, self.outcomes = keys, value, []
         self.key, self.size, self.write, self.alone, self.stream = min(keys), 1, True, False, None
         self.span = (min(keys), max(keys) + b"\0") if len(keys) > 1 else None
-        self.urgent = False
+        self.urgent, self.listening = False, True
         self.waiter, self.resolve, self.fail = self, self.outcomes.append, self.outcomes.append
 
 
@@ -32,7 +32,9 @@ class World:
     def __init__(self):
         self.groups, self.ids = {b"": 1}, count(2)
         self.map = RangeMap(self)
-        self.batcher = Batcher(self.map, self, Admission(Passes()))
+        self.passes = Passes()
+        self.admission = admission.Admission(self.passes)
+        self.batcher = Batcher(self.map, self, self.admission)
         self.batches, self.written = [], defaultdict(list)
         self.send = self.batches.append
 
@@ -71,10 +73,17 @@ class World:
                 self.batcher.finish(request, None)
 
 
-def is_ordered(seed):
+def is_ordered(seed, limits=()):
+    """With `limits`, pipelines wait for admission, and some callers leave."""
     random, world, wanted, requests = Random(seed), World(), defaultdict(list), []
     orders = [Order() for _ in range(3)]
     for _ in range(10_000):
+        if limits and random.random() < 0.3:
+            world.admission.limit = random.choice(limits)
+            world.passes.time += 0.02
+            world.admission.look(world.passes.time, False)
+            if requests and random.random() < 0.2:
+                random.choice(requests[-8:]).listening = False
         what = random.random()
         if what < 0.4 and len(requests) < 75:
             client, letters = random.randrange(3), random.sample(LETTERS, random.choice([1, 1, 1, 2]))
@@ -92,12 +101,41 @@ def is_ordered(seed):
             world.serve(random.randrange(len(world.batches)))
         elif len(requests) == 75 and not world.batcher.pending_bytes:
             break
-    return world.written == wanted and all(each.outcomes == [None] for each in requests)
+    dropped = [each for each in requests if [*map(type, each.outcomes)] == [ProposalDropped]]
+    for request in dropped:
+        for key in request.keys:
+            wanted[key].remove(request.value)
+    return (
+        all(world.written[key] == wanted[key] for key in wanted)
+        and all(not each.listening if each in dropped else each.outcomes == [None] for each in requests)
+        and not (world.admission.waiting or world.admission.running)
+    )
 
 
 @pytest.mark.slow
 def test_writes_of_a_client_take_effect_once_and_in_order():
     assert [seed for seed in range(500) if not is_ordered(seed)] == []
+
+
+@pytest.mark.slow
+def test_they_do_so_while_they_wait_for_admission(monkeypatch):
+    monkeypatch.setattr(admission, "LAPSE_S", 1e6)  # which would hide a request that never ends
+    assert [seed for seed in range(200) if not is_ordered(seed, limits=(1, 1, 2, 5))] == []
+
+
+def test_a_held_write_is_dropped_when_its_caller_leaves_and_is_not_overtaken():
+    world, order = World(), Order()
+    world.admission.limit = 1
+    requests = [world.write(order, number, b"a") for number in range(4)]
+    requests[1].listening = False
+    world.admission.limit = 100
+    world.write(order, 4, b"a")
+    world.serve()
+    assert world.written[b"a"] == [0]
+    world.admission.look(0.0, False)
+    world.serve()
+    assert world.written[b"a"] == [0, 2, 3, 4]
+    assert [*map(type, requests[1].outcomes)] == [ProposalDropped]
 
 
 def test_order_is_lost_if_pipelines_ignore_changes_of_the_range_map(monkeypatch):
