@@ -224,6 +224,7 @@ async def test_a_waiting_commit_applies_once_if_its_connection_is_lost(fleet, mo
 async def test_a_client_keeps_most_of_a_surge_to_itself(fleet, monkeypatch, way):
     service = await open_service(fleet, monkeypatch, way)
     await service.surge(4)
+    await trio.sleep(2)
     waiting = []
     for _ in range(20):
         waiting.append(service.admission.waiting)

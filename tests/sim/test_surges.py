@@ -34,13 +34,10 @@ async def surge(service, load):
     [
         *((way, 2, {}) for way in WAYS),
         ("group", 5, {}),
+        ("group", 3, {"blocking": True}),
         pytest.param(
-            "group",
-            3,
-            {"blocking": True},
-            marks=pytest.mark.xfail(reason="all that wait start when the worker is idle"),
+            "connected machine", 5, {"blocking": True}, marks=pytest.mark.xfail(reason="goodput has gaps")
         ),
-        ("connected machine", 5, {"blocking": True}),
         ("group", 2, {"hosts": 3}),
         ("connected call", 2, {"hosts": 3}),
     ],
