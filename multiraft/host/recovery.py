@@ -25,7 +25,7 @@ from multiraft.groups.group import Group
 from multiraft.groups.guard import PromiseBroken, failure_in, shown
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
-from multiraft.host.registry import Registry
+from multiraft.host.registry import Registry, check_is_new
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.messages import EntryKind, HardState, Run
 from multiraft.protocols import FIRST_ENTRY_PROTOCOL
@@ -157,11 +157,12 @@ class _Forcing:
         """Nobody writes the log any more. Make a new machine while no batch is open."""
         self._recovery.access.when_idle(self._bring_up)
 
-    def _bring_up(self) -> None:
-        """A machine of its own, brought up to the newest snapshot."""
+    def _bring_up(self, spoiled: StateMachine | None = None) -> None:
+        """A machine of its own, brought up to the newest snapshot. `spoiled` failed at a newer one."""
         log = self._store.groups()[self._id]
         try:
             machine = self._new_machine()
+            check_is_new(self._id, machine, spoiled)
             standing = standing_of(log, self._files, machine)
         except MultiraftError as error:
             self._failed(error)
@@ -171,9 +172,20 @@ class _Forcing:
             return
         write = partial(self._write, log, machine, standing)
         if standing.restore:
-            self._recovery.restore_machine(log, machine, standing, write, self._failed)
+            failed = partial(self._not_restored, log, machine, standing.file)
+            self._recovery.restore_machine(log, machine, standing, write, failed)
         else:
             write()
+
+    def _not_restored(
+        self, log: GroupLog, machine: StateMachine, file: SnapshotFile | None, error: MultiraftError
+    ) -> None:
+        if file is None or not self._recovery.registry.skips(log, file, machine, error):
+            self._failed(error)
+            return
+        self._files.remove(file)
+        access = self._recovery.access
+        access.close(self._id, machine, partial(access.when_idle, partial(self._bring_up, machine)))
 
     def _new_machine(self) -> StateMachine:
         try:

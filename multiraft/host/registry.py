@@ -19,7 +19,7 @@ from multiraft.errors import (
     StorageFailed,
 )
 from multiraft.events import GroupCreated
-from multiraft.groups.contract import Unmade, applied_of, inner, misgiving, objection
+from multiraft.groups.contract import Unmade, applied_of, inner, misgiving, objection, restore
 from multiraft.groups.group import Group
 from multiraft.groups.guard import FACTORY, failure_in, shown
 from multiraft.groups.log_reader import LogReader
@@ -30,12 +30,12 @@ from multiraft.groups.waiters import Nobody
 from multiraft.host.deletion import PARTLY_DELETED, Deletion
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions
-from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, StateMachine
+from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, SnapshotFile, StateMachine
 from multiraft.logs import get_logger
 from multiraft.messages import HardState, Snapshot
 from multiraft.raft.core import CoreConfig, Raft
 from multiraft.scheduler.scheduler import Scheduler
-from multiraft.snapshots.take import INITIAL_INDEX, Standing, restore_machine
+from multiraft.snapshots.take import INITIAL_INDEX, Standing, standing_of
 from multiraft.types import DIRECTORY, GroupId, Index, KeyRange, MemberId
 
 log = get_logger("multiraft")
@@ -139,9 +139,10 @@ class Registry:
                 # One that was taken in may be discarded already: restored, it would have the other's rows.
                 is_merged = log.group in self._env.departed.merged
                 if not (is_merged and self._unions.noted(log.group, GroupMeta.decode(log.meta))):
-                    store = self._env.snapshots
-                    arguments = log, store.files(log.group), store, machine
-                    standing = self._guard.watch(log.group, "restore", restore_machine, *arguments)
+                    files = self._env.snapshots.files(log.group)
+                    while (restored := self._restore(log, files, machine)) is None:
+                        machine = self._replace(log.group, machine)
+                    standing = restored
         except MultiraftError as error:
             # `restore` may have raised it, with any text.
             is_plain = shown(error, str) == str(error)
@@ -154,6 +155,33 @@ class Registry:
         if trouble is not None and group.failed is None:
             group.stop(trouble if group.removed is None else group.removed)
         return unmade
+
+    def _restore(self, log: GroupLog, files: list[SnapshotFile], machine: StateMachine) -> Standing | None:
+        """Bring a machine up to its snapshot. None: it is spoiled, and that file is out of `files`."""
+        standing = standing_of(log, files, machine)
+        if standing.restore and (file := standing.file) is not None:
+            try:
+                self._guard.watch(log.group, "restore", restore, machine, self._env.snapshots.read(file))
+            except Exception as error:
+                if isinstance(error, OSError) or not self.skips(log, file, machine, error):
+                    raise
+                files.remove(file)
+                return None
+        return standing
+
+    def _replace(self, group_id: GroupId, spoiled: StateMachine) -> StateMachine:
+        self._access.close_now(spoiled)
+        machine = self._guard.require(group_id, FACTORY, self.machine, group_id)
+        check_is_new(group_id, machine, spoiled)
+        self._check_machine(group_id, machine)
+        return machine
+
+    def skips(self, log: GroupLog, file: SnapshotFile, machine: StateMachine, error: BaseException) -> bool:
+        """Whether a new machine can do without a file that `machine` failed to restore. If so, it warns."""
+        is_early = file.snapshot.index > log.snapshot_point.index and self._access.starts_blank(machine)
+        if is_early:
+            self._guard.failed(log.group, "restore", error, f"the log is replayed in place of {file.path}")
+        return is_early
 
     def bring_back(self, log: GroupLog, machine: StateMachine, standing: Standing) -> Group:
         """Open a group that is in the log; `machine` stands where `standing` says."""
@@ -562,3 +590,9 @@ def _beginning(membership: Membership | None) -> tuple[HardState, Snapshot]:
     # The same on every member whatever the order of the list: that makes it a cluster.
     point = Snapshot(INITIAL_INDEX, 1, membership.conf_state(), membership.encode())
     return HardState(term=1, commit=INITIAL_INDEX), point
+
+
+def check_is_new(group_id: GroupId, machine: StateMachine, spoiled: StateMachine | None) -> None:
+    """One that failed to restore may have a part of the file. Raises: StateMachineFailed."""
+    if spoiled is not None and inner(machine) is inner(spoiled):
+        raise StateMachineFailed(f"group {group_id}: restore failed, and `machines` returned no new object")

@@ -10,6 +10,7 @@ that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
 
 An *early* snapshot only shortens the replay of a slow machine after a restart. It is a file without a
 compaction record, as a crash between the two leaves it. So the log is cut no sooner than without it.
+Nobody needs it, so it stops no group if it cannot be taken or restored.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from multiraft.errors import (
     StorageFull,
 )
 from multiraft.events import SnapshotTaken
-from multiraft.groups.contract import applied_of, inner, may_be_durable, misgiving, restore
+from multiraft.groups.contract import applied_of, inner, misgiving, restore
 from multiraft.groups.group import Group
 from multiraft.groups.guard import WRITING, failure_in
 from multiraft.groups.halves import HALF_INDEX
@@ -130,6 +131,8 @@ class Snapshots:
         """Paths of early files, and of a durable machine's files for a transfer. They go once outdated."""
         self._early: set[Group] = set()
         """Groups whose snapshot is queued or being written, and wanted only as an early one."""
+        self._never_early: set[Group] = set()
+        """Groups in which an early one has failed."""
         self._regular_bytes: dict[Group, int] = {}
         """For groups whose newest file is early: the size of the last regular one."""
         self._reserves: dict[Group, tuple[Work, int]] = {}
@@ -171,12 +174,26 @@ class Snapshots:
             return
         for id_ in nlargest(EARLY_MAX, seconds, key=seconds.__getitem__):
             group = host.groups.get(id_)
-            if group is None or not _may_be_early(group):
+            if group is None or not self._may_be_early(group):
                 del seconds[id_]
             elif group not in self._writing and group not in self._queue and _saves_time(group, seconds[id_]):
                 self._early.add(group)
                 self._queue[group] = None
         self.start()
+
+    def _may_be_early(self, group: Group) -> bool:
+        """Whether a restart replays the log, and the machine has snapshots at the default intervals."""
+        machine = group.machine
+        return (
+            group.failed is None
+            and group not in self._never_early
+            and self._access.starts_blank(machine)
+            and misgiving(machine) is None
+            and getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
+            and group.snapshot_interval_entries == _DEFAULTS.snapshot_interval_entries.default
+            and group.snapshot_interval_bytes == _DEFAULTS.snapshot_interval_bytes.default
+            and group.host.config.max_snapshot_files > 0  # or it would replace a requested file
+        )
 
     def make_room(self, group: Group) -> None:
         """The disk is full: drop all of the group's log that its state, once durable, can do without."""
@@ -223,10 +240,16 @@ class Snapshots:
         self._queue[group] = None
         self.start()
 
+    def is_early(self, group: Group) -> bool:
+        return group in self._early
+
     def captured(self, work: Work) -> None:
         """The applier captured a state: write it, in a worker."""
         group, capture = work.group, work.capture
         assert capture is not None
+        if work.error is not None:
+            self._written(group, None, failure_in(group.id, work.method, work.error))
+            return
         if work.is_reserve:
             self._reserves[group] = work, self._host.ticks
             return
@@ -396,6 +419,7 @@ class Snapshots:
         self._pinned.pop(group, None)
         self._transferred.pop(group, None)
         self._early.discard(group)
+        self._never_early.discard(group)
         self._regular_bytes.pop(group, None)
         self._reserves.pop(group, None)
         self._look_again.pop(group, None)
@@ -512,6 +536,10 @@ class Snapshots:
         elif isinstance(error, _NoRoom):
             # Nothing is lost, and nothing of it is left: the log goes on from the snapshot before.
             failure = StorageFull(str(error))
+        elif group in self._early:
+            failure = failure_in(group.id, "snapshot", error)
+            self._never_early.add(group)
+            self._host.guard.failed(group.id, "snapshot", failure, "it gets no more early snapshots")
         elif isinstance(error, OSError):
             # The shared disk's trouble stops the host.
             kind = StorageFull if error.errno in NO_ROOM else StorageFailed
@@ -570,20 +598,6 @@ def _while_here(group: Group, chunks: Iterable[bytes]) -> Iterator[bytes]:
         if group.host.groups.get(group.id) is not group:
             raise _Unwanted
         yield chunk
-
-
-def _may_be_early(group: Group) -> bool:
-    """Whether a restart replays the log, the machine has snapshots, and their intervals are the defaults."""
-    machine = group.machine
-    return (
-        group.failed is None
-        and not may_be_durable(machine)
-        and misgiving(machine) is None
-        and getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
-        and group.snapshot_interval_entries == _DEFAULTS.snapshot_interval_entries.default
-        and group.snapshot_interval_bytes == _DEFAULTS.snapshot_interval_bytes.default
-        and group.host.config.max_snapshot_files > 0  # or it would replace a file that a program asked for
-    )
 
 
 def _saves_time(group: Group, replay_s: float) -> bool:
@@ -732,17 +746,6 @@ def _lacks_nothing(log: GroupLog, applied: Index, point: Index) -> bool:
             return False
         at = runs[-1].last
     return True
-
-
-def restore_machine(
-    log: GroupLog, files: list[SnapshotFile], store: SnapshotStore, machine: StateMachine
-) -> Standing:
-    """Bring a machine up to its group's snapshot at start-up. Raises: as `standing_of`."""
-    standing = standing_of(log, files, machine)
-    if standing.restore:
-        assert standing.file is not None
-        restore(machine, store.read(standing.file))
-    return standing
 
 
 def _count_anew(group: Group, keep: int = 0) -> None:

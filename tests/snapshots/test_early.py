@@ -4,6 +4,7 @@ import pytest
 
 from multiraft import StateMachine
 from multiraft.snapshots.take import REPLAY_S
+from tests.host.test_recovery import force
 from tests.scheduler.bench_host import Answer, BenchHost
 
 
@@ -145,3 +146,78 @@ def test_a_regular_snapshot_at_the_index_of_an_early_one_cuts_the_log():
     group = lab.groups[1]
     assert (lab.files(), group.raft.first_index) == ([group.applied], 2)
     assert lab.snapshot() == group.snapshot_index == group.raft.first_index - 1 == group.applied
+
+
+class SnapshotFails(Count):
+    def snapshot(self):
+        raise NotImplementedError
+
+
+class SyncFails(Count):
+    def sync(self):
+        raise OSError
+
+
+class WritingFails(Count):
+    def snapshot(self):
+        return (1 / 0 for _ in "x")
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize("kind", [SnapshotFails, SyncFails, WritingFails])
+def test_one_that_cannot_be_taken_is_a_warning_and_the_entries_of_its_piece_count(kind, blocking):
+    lab = Lab(kind=kind, entry_s=1, blocking=blocking)
+    host, group, snapshots = lab.host, lab.groups[1], lab.host.scheduler._snapshots
+    answers = []
+    for _ in range(10):
+        answers += host.propose(group, b"x")
+        host.passes()
+        host.writer.sync()
+        snapshots.shorten_replay()
+        host.settle()
+    assert (group.failed, group.machine.count, group.applied) == (None, 10, group.raft.last_index)
+    assert all(each.told and each.error is None for each in answers)
+    assert any("no more early snapshots" in each for each in host.scheduler.guard.warnings(1))
+    lab.write(5)
+    snapshots.shorten_replay()
+    assert not snapshots.busy
+
+
+class RestoreFails(Count):
+    def restore(self, chunks):
+        super().restore(chunks)
+        if self.count > 1:
+            raise NotImplementedError
+
+
+@pytest.mark.parametrize("how", ["restart", "force"])
+@pytest.mark.parametrize("has_older", [False, True])
+def test_one_that_cannot_be_restored_gives_way_to_the_older_file_or_the_log(has_older, how):
+    lab = Lab(kind=RestoreFails, entry_s=1, snapshot_keep_entries=0)
+    lab.write(1)
+    if has_older:
+        lab.snapshot()
+    lab.write(9)
+    lab.rest()
+    assert lab.files()[0] > lab.groups[1].snapshot_index + 1
+    lab.entry_s = 0
+    if how == "restart":
+        lab.start(lab.host.power_cut())
+    else:
+        force(lab.host, lab.groups[1])
+    lab.rest()
+    group = lab.groups[1]
+    assert (group.failed, group.machine.count, group.machine.fed) == (None, 10, 10 - has_older)
+    assert any("the log is replayed" in each for each in lab.host.scheduler.guard.warnings(1))
+
+
+def test_a_machine_that_failed_to_restore_does_not_get_the_log_on_top():
+    lab = Lab(kind=RestoreFails, entry_s=1)
+    lab.write(10)
+    lab.rest()
+    only = RestoreFails(lab)
+    lab.kind = lambda _: only
+    lab.start(lab.host.power_cut())
+    lab.rest()
+    assert "no new object" in str(lab.groups[1].failed)
+    assert only.fed == 0
