@@ -147,6 +147,24 @@ def test_a_restarted_replica_is_caught_up_once_it_has_applied_its_backlog(source
     assert group.caught_up, "load alone makes no host unready"
 
 
+@pytest.mark.parametrize("where", ["worker", "pool"])
+def test_a_restarted_replica_catches_up_although_entries_commit_during_every_job(where):
+    lab = Lab(where)
+    send(lab.host, lab.host.create(hosts=3), [b"0 0"])
+    lab.start(lab.host.power_cut())
+    host, group = lab.host, lab.host.scheduler.groups[7]
+    send(host, group, *[[b"0 0"]] * 8, commits=False)
+    for commit in range(3, group.raft.last_index + 1):
+        host.apply_executor.run()
+        host.scheduler.run_pass()
+        for index in (commit - 1, commit):
+            place = {"index": group.raft.last_index, "log_term": 2}
+            host.hear(group, 2, MessageType.APP, term=2, commit=index, **place)
+            host.scheduler.run_pass()
+    assert group.apply_queue
+    assert group.caught_up
+
+
 class Replies:
     """Each result counts for 1 MiB, unless it is 0."""
 
