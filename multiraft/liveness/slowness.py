@@ -220,7 +220,8 @@ class Slowness:
             self._retries.clear()
             log.warning("this host is no longer slow")
         self._faster = {at for at, (each, _) in self._heard.items() if is_slow and is_faster(each, own)}
-        if self._faster and not self._round and host.config.balance_leaders:
+        # Without forwarding, the old leader's clients would fail.
+        if self._faster and not self._round and host.config.balance_leaders and host.config.forward_proposals:
             self._round = list(host.leading)
 
     def _transfer(self, group: Group, now: float) -> None:

@@ -154,10 +154,11 @@ def test_a_pinned_leader_stays():
     assert [*host.scheduler.leading] == [pinned]
 
 
-def test_nothing_moves_with_balancing_off():
+@pytest.mark.parametrize("setting", ["balance_leaders", "forward_proposals"])
+def test_nothing_moves_with_balancing_off(setting):
     stage = Load()
     host = stage.hosts[0]
-    object.__setattr__(host.scheduler.config, "balance_leaders", False)
+    object.__setattr__(host.scheduler.config, setting, False)
     stage.set_syncs(0.3, host)
     stage.stays(15)
     assert host.scheduler.slow
