@@ -51,6 +51,8 @@ class MemoryBudget:
         self.held = 0
         self.unread = 0
         """The part of `held` that is replies: small ones, and those of writes that found no space."""
+        self.stalled: dict[object, int] = {}
+        """The part of `unread` of each connection whose client has read nothing for `STALL_S`."""
         self.running = Pool()
         self.replies = Pool()
 
@@ -124,6 +126,13 @@ class Pool:
     @property
     def used(self) -> int:
         return self.ordinary + self.large
+
+    def stalled_bytes(self) -> int:
+        """The part of `used` that clients are late in reading."""
+        late = trio.current_time() - STALL_S
+        return sum(
+            each.size for each, since in self._held.items() if since + each.sent / STALL_BYTES_S < late
+        )
 
     def try_reserve(self, reservation: Reservation, size: int) -> bool:
         """Set a reservation to `size` bytes. Return False, with nothing reserved, if there is no space."""

@@ -15,6 +15,7 @@ from typing import Any, Final
 import trio
 
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
+from multiraft.admin.memory import STALL_S as READER_STALL_S
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.groups.admission import Ticket
@@ -100,6 +101,8 @@ class Connection:
             self._quiet_s += 1
             visit.kept = len(self._requests) + len(self._sessions)
             last_id, waited_s = self._last_id, waited_s + 1 if last_id == self._last_id else 0
+            if self._drained is not None and self._quiet_s >= READER_STALL_S:
+                self._memory.stalled[self] = self._backlog
             if self._buffered or self._drained is not None:
                 if self._quiet_s > STALL_S:
                     break
@@ -361,7 +364,10 @@ class Connection:
                 self._quiet_s = 0
                 for each in (*reservations, *self._reservations):
                     each.sent += 4 * READ_BYTES
-                await self._stream.send_all(data[at : at + 4 * READ_BYTES])
+                try:
+                    await self._stream.send_all(data[at : at + 4 * READ_BYTES])
+                finally:
+                    self._memory.stalled.pop(self, None)
         finally:
             self._release(reservations, backlog)
         self._drained.set()

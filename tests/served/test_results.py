@@ -1,0 +1,47 @@
+"""Groups with large results wait for clients that read, and not for those that have stopped."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+from multiraft.admin.memory import POOL_BYTES, STALL_S, MemoryBudget, Reservation
+from multiraft.served.connection import Connection
+from multiraft.served.results import ResultBudget
+
+
+def budget(memory):
+    return ResultBudget(SimpleNamespace(_scheduler=None, _calls=SimpleNamespace(late_bytes=0)), memory)
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_unread_results_count_only_while_their_client_reads():
+    memory, (here, there) = MemoryBudget(), trio.testing.lockstep_stream_pair()
+    visit = SimpleNamespace(stream=SimpleNamespace(socket=SimpleNamespace(fileno=int)), kept=0)
+    upgraded = SimpleNamespace(stream=here, visit=visit, idle_s=600)
+    connection, results = Connection(upgraded, SimpleNamespace(request_bytes=1 << 20), memory), budget(memory)
+    for id_ in range(1, 41):
+        connection._add(id_, bytes(1 << 20))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(connection.run)
+        for _ in range(2):
+            await trio.sleep(STALL_S / 2)
+            assert results.is_full()
+            await trio.sleep(STALL_S)
+            assert not results.is_full()
+            await there.receive_some(1 << 20)
+        await trio.sleep(2 * STALL_S)
+        nursery.cancel_scope.cancel()
+    assert (memory.unread, memory.stalled) == (0, {})
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_so_does_a_reserved_reply():
+    memory, reservation = MemoryBudget(), Reservation()
+    assert memory.replies.try_reserve(reservation, POOL_BYTES)
+    assert budget(memory).is_full()
+    await trio.sleep(STALL_S + 1)
+    assert not budget(memory).is_full()
+    reservation.sent = POOL_BYTES // 2
+    assert budget(memory).is_full()
