@@ -15,11 +15,12 @@ from itertools import islice
 from math import inf
 from typing import Final, Protocol
 
+from multiraft.groups.slack import Slack
 from multiraft.interfaces import Clock
 from multiraft.runtime.patience import Patience
 from multiraft.types import GroupId
 
-DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.4, 0.28
+DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.35, 0.27
 """The target: how long requests may be in progress. While callers give up, this part of their timeout."""
 BASE_FACTOR: Final = 2.5
 """The target is at least this multiple of the best latency. Fewer requests would not be much quicker."""
@@ -36,11 +37,15 @@ LAPSE_S: Final = 2.0
 """A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
 IDLE_S: Final = 5.0
 """After this long without requests, the limit says nothing about the next ones."""
+LEFT_PART: Final = 0.05
+"""Fewer callers than this part may give up without a lower limit."""
+OVERLOAD_S: Final = 3.0
 SWEEP_S: Final = 0.05
 SWEPT_PER_S: Final = 100_000
 SAMPLED_OWNERS: Final = 16
 STEPS_STRETCH: Final = 2
 """For a request with several steps. It needs more company for batches of the same size."""
+TOO_BUSY: Final = "the host was too busy to answer before the caller's deadline"
 GAVE_UP: Final = "its caller has given up"
 
 
@@ -121,7 +126,9 @@ class Admission:
         self._now = self._looked_at = self._swept_at = self._filled_at = host.clock.now()
         self._ages = self._squares = 0.0
         """Sums over the requests that have ended since the last look."""
-        self._rate, self._stretch = 0.0, 1.0
+        self._rate, self._left, self._stretch, self._slack = 0.0, 0.0, 1.0, Slack()
+        self._overload: tuple[str | None, float] = None, 0.0
+        self._overload_until = -inf
         self._shared: Ticket | None = None
         self._last_owner: GroupId = 0
         self._is_batching = False
@@ -169,7 +176,8 @@ class Admission:
             self._host.need_pass()
             self.due_at = 0.0
 
-    def gives_up_after(self, seconds: float) -> None:
+    def gives_up_after(self, seconds: float, count: int = 1) -> None:
+        self._left += count
         self.patience.gave_up(seconds, self._now)
 
     def open(self) -> None:
@@ -181,6 +189,7 @@ class Admission:
         now = self._read_clock()
         if now > self._now + IDLE_S and self.limit < NO_LIMIT:
             self.limit, self._base_s, self._rate, self.latency_s = LIMIT_FIRST, LAPSE_S, 0.0, 0.0
+            self._slack = Slack()
         self._now, self.due_at = now, now + LOOK_S
 
     def _leave(self, ticket: Ticket, count: int) -> None:
@@ -221,7 +230,9 @@ class Admission:
         self.was_in_vain(ticket)
 
     def was_in_vain(self, ticket: Ticket) -> None:
-        if self.waiting and self.patience.seconds(self._now) == inf:  # the first to give up are in progress
+        if self.patience.seconds(self._now) < inf:
+            self._left += 1
+        elif self.waiting:  # the first to give up are in progress
             self.gives_up_after(self._now - ticket._since + self.delay_s)
 
     def _extra(self, owner: GroupId) -> int:
@@ -274,9 +285,13 @@ class Admission:
     def _is_busy(self) -> bool:
         return max(self._loop_load, self._worker_load, self._disk_load) >= BUSY_PART
 
+    def _timeout_s(self) -> float:
+        """That of the callers, if more than a few give up."""
+        return self.patience.seconds(self._now) if self._left > LEFT_PART * self._rate else inf
+
     def _target_s(self) -> float:
-        delay_s = self.patience.seconds(self._now) * TIMEOUT_PART
-        return max(BASE_FACTOR * self._base_s, min(DELAY_S_MAX, delay_s), DELAY_S_MIN)
+        delay_s = min(DELAY_S_MAX, self._timeout_s() * TIMEOUT_PART)
+        return self._slack.factor * max(BASE_FACTOR * self._base_s, delay_s, DELAY_S_MIN)
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
@@ -284,24 +299,24 @@ class Admission:
 
     def _adjust(self, passed_s: float) -> None:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""
-        ended, self._ended = self._ended, 0
-        self._rate /= 1 + min(passed_s, RATE_S) / RATE_S
+        ended, self._ended, kept = self._ended, 0, 1 / (1 + min(passed_s, RATE_S) / RATE_S)
+        self._rate, self._left = kept * self._rate, kept * self._left
+        is_busy, callers_give_up = self._is_busy(), self._timeout_s() < inf
+        self._slack.observe(passed_s, ended, is_limited=self.waiting > 0, callers_give_up=callers_give_up)
         if not ended or self.limit == NO_LIMIT:
             return
         latest_s, self._ages, self._squares = self._squares / (self._ages or 1), 0.0, 0.0
         self.latency_s += (latest_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
         self._base_s = min(self._base_s, latest_s)
-        latency_s, target_s = self.latency_s, self._target_s()
-        if latency_s <= target_s:
-            # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
-            if self.waiting or self.limit < LIMIT_FIRST:
-                self.limit += ended * min(1.0, 1 - latency_s / target_s + 1 / self.limit)
-        elif self._is_busy():
+        # Among cheap requests, slow ones can exceed the target. That matters only if their callers give up.
+        used = self.latency_s / self._target_s() if callers_give_up else 0.0
+        if used > 1 and is_busy:
             limit = self.limit if self.waiting else min(self.limit, self.running + ended)
-            self.limit = max(LIMIT_MIN, limit - ended * min(0.5, max(0.1, 1 - target_s / latency_s)))
-            if self.limit == LIMIT_MIN >= self.running:  # so the best latency has risen
-                self._base_s = min(latency_s, self.patience.seconds(self._now) / 2) / 2
-        if self._is_busy():  # when a surge begins, the latency lags behind it
+            self.limit = max(LIMIT_MIN, limit - ended * min(0.5, 1 - 1 / used))
+        elif used <= 1 and (self.waiting or self.limit < LIMIT_FIRST):
+            # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
+            self.limit += ended * min(1.0, 1 - used + 1 / self.limit)
+        if is_busy:
             self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
 
     def _sweep(self, now: float) -> None:
@@ -317,6 +332,8 @@ class Admission:
             else:
                 del self.lines[owner]
         self.waiting -= len(gone)
+        if self.delay_s >= DELAY_S_MIN and self._is_busy():
+            self._note_overload()
         for since, request in gone:  # last, as they may queue others
             self.gives_up_after(now - since)
             request.drop()
@@ -359,13 +376,18 @@ class Admission:
                 self.gives_up_after(now - since)
                 request.drop()
 
-    def bottleneck(self) -> str | None:
-        """What requests wait for: "cpu", "disk", or "group" with an id. None if they hardly wait."""
-        if self.delay_s < DELAY_S_MIN or not (self.lines and self._is_busy()):
-            return None
-        if self._disk_load >= BUSY_PART:
-            return "disk"
-        for owner, line in self.lines.items():
-            if owner and 4 * len(line) > 3 * self.waiting:
-                return f"group {owner}"
-        return "cpu"
+    def _note_overload(self) -> None:
+        owner = max(self.lines, key=lambda each: len(self.lines[each]))
+        is_alone = (
+            4 * len(self.lines[owner]) > 3 * self.waiting and 2 * self._held.get(owner, 0) > self.running
+        )
+        limit = f"group {owner}" if owner and is_alone else "cpu"
+        self._overload = "disk" if self._disk_load >= BUSY_PART else limit, self.delay_s
+        self._overload_until = self._now + OVERLOAD_S
+
+    def overload(self) -> tuple[str | None, float]:
+        """What requests wait for, and for how long: "cpu", "disk", a group, or None if they hardly wait.
+
+        It lasts a little, because the queue comes and goes when clients hold requests back.
+        """
+        return self._overload if self._read_clock() < self._overload_until else (None, self.delay_s)

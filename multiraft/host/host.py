@@ -1056,6 +1056,7 @@ class Host(RecoveryCalls):
             for each in health.hosts
         ]
         watches = [each for each in (self._transport.certificates, self.http_certificates) if each]
+        limited_by, queue_delay_s = self._scheduler.admission.overload()
         return attrs.evolve(
             health,
             certificates={name: left for each in watches for name, left in each.remaining_s().items()},
@@ -1070,8 +1071,8 @@ class Host(RecoveryCalls):
             serves_nothing=self.upper.serves_nothing(),
             clock_outliers=self._scheduler.clocks.reported | self._scheduler.clocks.outliers,
             slow_hosts=self._scheduler.slowness.slow_hosts(self.address),
-            queue_delay_s=self._scheduler.admission.delay_s,
-            limited_by=self._scheduler.admission.bottleneck(),
+            queue_delay_s=queue_delay_s,
+            limited_by=limited_by,
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )

@@ -41,6 +41,8 @@ LANE_BYTES: Final = 4 << 20
 """A lane sends more while less than this is in flight."""
 IDLE_MAX: Final = 64
 WITHDRAWN_MAX: Final = 1024
+UNSENT_S: Final = 0.2
+"""How often a host that has asked to slow down hears of callers that have left meanwhile."""
 SLOW_BYTES_S: Final = 1 << 20
 """A request gets one more second for each of these in flight."""
 TICKS: Final = 8
@@ -96,6 +98,7 @@ class Link:
         self._lanes = [Lane[Request]() for _ in POSTS_MAX]
         self._sent: dict[int, Request] = {}
         self._abandoned: list[int] = []
+        self._unsent, self._withdrew_at = 0, 0.0
         self._ping: Request | None = None
         self._last_id = self._size = 0
         self._body_bytes_max = math.inf
@@ -144,6 +147,8 @@ class Link:
         if request in (queue := self._lanes[request.lane].queue):
             del queue[request]
             self._finish(request, None)
+            if request.lane == CALLS and self._lanes[CALLS].window:
+                self._unsent += 1
         elif request.lane == POLLS and request.id in self._sent:
             if request.connection is None:
                 self.start(Request(Cancel(request.id), ENDS, self._remote.attempt_s))
@@ -169,9 +174,8 @@ class Link:
         if not self._is_ticking:
             self._cancel_tick = self._driver.later(self._remote.attempt_s / TICKS, self._tick)
             self._is_ticking = True
-        while self._abandoned:
-            self._send(Request(Withdraw(self._abandoned[:WITHDRAWN_MAX]), ENDS, self._remote.attempt_s))
-            del self._abandoned[:WITHDRAWN_MAX]
+        while self._abandoned or (self._unsent and time.monotonic() > self._withdrew_at + UNSENT_S):
+            self._withdraw()
         if self.hello is not None:
             for lane, usual in zip(self._lanes, MULTIPLEXED_MAX if self.frames else POSTS_MAX, strict=True):
                 limit = usual if lane.window is None else lane.limit(usual)
@@ -181,6 +185,14 @@ class Link:
                     del lane.queue[request]  # last, so that `close` finds it after an interrupt
         if self.frames is not None:
             self._websocket.write(self.frames.take())
+
+    def _withdraw(self) -> None:
+        ids, self._abandoned = self._abandoned[:WITHDRAWN_MAX], self._abandoned[WITHDRAWN_MAX:]
+        self._withdrew_at = time.monotonic()
+        timeout_s = min(self._lanes[CALLS].patience.seconds(self._withdrew_at), POST_S_MAX)
+        message = Withdraw(ids, self._unsent, int(1000 * timeout_s)) if self._unsent else Withdraw(ids)
+        self._unsent = 0
+        self._send(Request(message, ENDS, self._remote.attempt_s))
 
     def _send(self, request: Request) -> None:
         lane, size = self._lanes[request.lane], len(request.body)

@@ -58,6 +58,12 @@ class Withdraw(Message, method="withdraw"):
     """The callers of these requests have left. Each is still answered."""
 
     ids: Sequence[int]
+    unsent: int = 0
+    """Further callers that have left since the last of these, while their requests waited in the client."""
+    timeout_ms: int = 0
+
+    def is_valid(self) -> bool:
+        return 0 <= self.unsent < 1 << 32 and 0 <= self.timeout_ms < 1 << 32
 
 
 class AskForHints(Message, method="hints"):

@@ -7,7 +7,7 @@ from typing import Final
 
 MEMORY_S: Final = 3.0
 OUTLASTED: Final = 1.5
-"""A request that has waited for this multiple of the longest known timeout has none."""
+"""A request that has waited for this multiple of the usual timeout has a longer one, or none."""
 
 
 class Patience:
@@ -15,7 +15,7 @@ class Patience:
 
     The oldest request goes first. But in a standing queue it has no time left, and neither has the next one
     when its turn comes. So while callers are giving up, the newest goes first. It alternates with those that
-    have outlasted all timeouts, so that neither kind of caller starves the other.
+    have outlasted the usual timeout, so that neither kind of caller starves the other.
     """
 
     def __init__(self) -> None:
@@ -31,17 +31,16 @@ class Patience:
 
     def seconds(self, now: float) -> float:
         """How long callers wait at present. Many have spent some of their time in an earlier queue."""
-        return (self._typical_s + max(self._typical_s, self._longest_s)) / 2 if now < self._until else inf
+        return max(self._typical_s, min(self._longest_s, 1.5 * self._typical_s)) if now < self._until else inf
 
     def is_hopeless(self, waited_s: float, now: float) -> bool:
         """Whether the caller would probably leave before its result is there."""
-        longest_s = max(self._longest_s, self._typical_s)
-        return now < self._until and self._typical_s / 3 < waited_s < OUTLASTED * longest_s
+        return now < self._until and self._typical_s / 3 < waited_s < OUTLASTED * self.seconds(now)
 
     def takes_oldest(self, oldest_s: float, newest_s: float, now: float) -> bool:
         """Choose between the two ends of a queue, by how long they have waited."""
         if now >= self._until:
             return True
-        has_outlasted = oldest_s >= OUTLASTED * max(self._longest_s, self._typical_s)
+        has_outlasted = oldest_s >= OUTLASTED * self.seconds(now)
         self._was_oldest = has_outlasted and (not self._was_oldest or self.is_hopeless(newest_s, now))
         return self._was_oldest

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 import trio
 
 from multiraft.errors import ProposalDropped
+from multiraft.groups.admission import TOO_BUSY
 from multiraft.groups.group import Group
 from multiraft.groups.proposals import Waiter, listens
-
-TOO_BUSY: Final = "the host is too busy to answer before the caller's deadline"
 
 
 class HeldGroup:
@@ -39,7 +37,6 @@ class HeldGroup:
     def _leave_line(self) -> bool:
         """Drop the first proposals, as far as their results would come too late. True: others are left."""
         group, table, count = self._group, self._table, 0
-        table.is_held = False
         while count < len(table.waiters) and self._is_in_vain(table.waiters[count]):
             count += 1
         table.drop_first(count, ProposalDropped(TOO_BUSY))

@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from math import inf
 from typing import Any, Final
@@ -183,7 +182,7 @@ class Connection:
                 if isinstance(request.message, AskForHints):  # at once, so that the next requests get hints
                     request.resolve(self._start_hints(request.message))
                 elif isinstance(request.message, Withdraw):
-                    self._withdraw(request.message.ids)
+                    self._withdraw(request.message)
                     request.resolve(None)
                 else:
                     self._admit(request)
@@ -213,8 +212,10 @@ class Connection:
                 request.ticket.end()
             request.fail(error)
 
-    def _withdraw(self, ids: Sequence[int]) -> None:
-        for request in filter(None, map(self._requests.get, ids)):
+    def _withdraw(self, asked: Withdraw) -> None:
+        if asked.unsent:
+            self._service.admission.gives_up_after(asked.timeout_ms / 1000, asked.unsent)
+        for request in filter(None, map(self._requests.get, asked.ids)):
             request.listening, request.last_reply = False, wire.WITHDRAWN
             if request.scope is not None:
                 request.scope.cancel()

@@ -1,0 +1,52 @@
+"""Notices when admission itself costs throughput, and then allows more requests in progress. Pure.
+
+Some latency does not shrink with the load: a machine that syncs in each `apply`, or a program's own tasks.
+Fewer requests then only make smaller batches.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+REVIEW_S: Final = 1.5
+FACTOR_MAX: Final = 16.0
+SAME_PART: Final = 0.15
+"""Rates that differ by less are the same."""
+HOLD_S: Final = 30.0
+"""Between two trials of a higher factor, if the first did not pay."""
+
+
+class Slack:
+    """`factor` multiplies the time for which requests may be in progress."""
+
+    def __init__(self) -> None:
+        self.factor = 1.0
+        self._passed_s = self._limited_s = self._ended = self._peak = self._tried_at_rate = self._hold_s = 0.0
+
+    def observe(self, passed_s: float, ended: int, *, is_limited: bool, callers_give_up: bool) -> None:
+        self._passed_s += passed_s
+        self._limited_s += passed_s * is_limited
+        self._ended += ended
+        self._hold_s = HOLD_S if callers_give_up else self._hold_s - passed_s
+        if self._passed_s >= REVIEW_S and self._ended:
+            self._review(
+                self._ended / self._passed_s, self._limited_s > 0.7 * self._passed_s, callers_give_up
+            )
+            self._passed_s = self._limited_s = self._ended = 0.0
+
+    def _review(self, rate: float, was_limited: bool, callers_give_up: bool) -> None:
+        before, self._tried_at_rate = self._tried_at_rate, 0.0
+        self._peak = max(rate, 0.9 * self._peak)
+        if not was_limited:
+            change = 0.95
+        elif rate < self._peak / 2:
+            change = 2.0
+        elif callers_give_up:
+            change = 0.6
+        elif self._hold_s > 0:
+            change = 1.0
+        elif abs(rate - before) < SAME_PART * rate:
+            change, self._hold_s = 0.5, HOLD_S
+        else:
+            change, self._tried_at_rate = 2.0, rate
+        self.factor = min(FACTOR_MAX, max(1.0, change * self.factor))
