@@ -13,7 +13,7 @@ cdef class Ticket:
 @cython.final
 cdef class Admission:
     cdef public Ticket _shared
-    cdef public dict _tickets, _held, _abandoned
+    cdef public dict _tickets, _held, _abandoned, _slow
     cdef public int64_t running, waiting, _ended
     cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at, _filled_at
     cdef public double _ages, _squares, _rate, _left, _stretch, _base_s, _overload_until

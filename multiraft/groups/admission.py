@@ -39,6 +39,8 @@ IDLE_S: Final = 5.0
 """After this long without requests, the limit says nothing about the next ones."""
 LEFT_PART: Final = 0.05
 """Fewer callers than this part may give up without a lower limit."""
+SLOW_OWNER_S: Final = 1.0
+"""How long an owner counts as the cause of a backlog."""
 OVERLOAD_S: Final = 3.0
 SWEEP_S: Final = 0.05
 SWEPT_PER_S: Final = 100_000
@@ -71,6 +73,8 @@ class Host(Protocol):
     def need_pass_in(self, seconds: float, /) -> None: ...
 
     def waits_for_worker(self, group: GroupId, /) -> bool: ...
+
+    def shares_worker(self, group: GroupId, /) -> bool: ...
 
 
 class Ticket:
@@ -122,6 +126,8 @@ class Admission:
         self.latency_s = self.delay_s = 0.0
         self._tickets: dict[Ticket, None] = {}
         self._held: dict[GroupId, int] = {}
+        self._slow: dict[GroupId, float] = {}
+        """Owners with a backlog, perhaps on another host, and when that was last seen."""
         self._abandoned: dict[GroupId | None, list[Ticket]] = {}
         self._now = self._looked_at = self._swept_at = self._filled_at = host.clock.now()
         self._ages = self._squares = 0.0
@@ -158,7 +164,7 @@ class Admission:
     def join(self, owner: GroupId, count: int) -> Ticket:
         """A cheaper `enter`, if exactly `count` are ended later. While nothing waits, tickets are shared."""
         self._last_owner = owner
-        if self.waiting:
+        if self.waiting or self._now < self._swept_at + SLOW_OWNER_S:
             return self.enter(owner, count)
         if self._shared is None or not self._shared._count:
             self._shared = self.enter(None, count)
@@ -226,19 +232,33 @@ class Admission:
             self._abandoned[ticket._owner] = later
 
     def _linger(self, ticket: Ticket) -> None:
-        self._abandoned.setdefault(ticket._owner, []).append(ticket)
-        self.was_in_vain(ticket)
+        if ticket in (abandoned := self._abandoned.setdefault(ticket._owner, []))[-1:]:
+            return  # a connection's task has the ticket of the call within it
+        abandoned.append(ticket)
+        self.was_in_vain(ticket, ticket._owner or 0)
 
-    def was_in_vain(self, ticket: Ticket) -> None:
+    def was_in_vain(self, ticket: Ticket, owner: GroupId) -> None:
+        """Its caller has left while it was in progress. If its group is led elsewhere, nothing else tells."""
+        age_s = self._now - ticket._since
+        if age_s < DELAY_S_MIN:
+            return
+        self._slow[owner] = self._now
         if self.patience.seconds(self._now) < inf:
             self._left += 1
-        elif self.waiting:  # the first to give up are in progress
-            self.gives_up_after(self._now - ticket._since + self.delay_s)
+        else:
+            self.gives_up_after(age_s + self.delay_s)
+
+    def _drop(self, owner: GroupId, request: Queued, since: float) -> None:
+        if owner in self._slow:
+            self._slow[owner] = self._now
+        self.gives_up_after(self._now - since)
+        request.drop()
 
     def _extra(self, owner: GroupId) -> int:
         """Room beyond the limit, so that a slow group's requests do not keep out those of the others."""
-        is_only_workers = max(self._loop_load, self._disk_load) < BUSY_PART <= self._worker_load
-        if is_only_workers and not self._host.waits_for_worker(owner):
+        if max(self._loop_load, self._disk_load) < BUSY_PART <= self._worker_load and not (
+            owner in self._slow or self._host.shares_worker(owner) or self._host.waits_for_worker(owner)
+        ):
             return LIMIT_FIRST
         return max(0, self._share() - self._held.get(owner, 0))
 
@@ -270,9 +290,16 @@ class Admission:
 
     def _measure_load(self, now: float, disk_is_behind: bool) -> None:
         is_late = now >= self._timer_at + LATE_S
+        if self._slow:
+            for owner in [owner for owner, at in self._slow.items() if now >= at + SLOW_OWNER_S]:
+                del self._slow[owner]
         workers_are_behind = self._host.waits_for_worker(self._last_owner)
+        workers_are_behind |= bool(self._slow) and self._timeout_s() < inf
         for owner in islice(self._held, SAMPLED_OWNERS):
-            workers_are_behind |= self._host.waits_for_worker(owner)
+            if self._host.waits_for_worker(owner):
+                workers_are_behind = True
+                if 2 * self._held[owner] > self.limit:
+                    self._slow[owner] = now
         weight = min(1.0, (now - self._looked_at) / BUSY_S)
         self._loop_load += weight * (is_late - self._loop_load)
         self._worker_load += weight * (workers_are_behind - self._worker_load)
@@ -322,11 +349,14 @@ class Admission:
     def _sweep(self, now: float) -> None:
         """Callers leave without telling this class."""
         self._swept_at, self.delay_s = now, 0.0
-        gone: list[tuple[float, Queued]] = []
+        gone: list[tuple[GroupId, Queued, float]] = []
         for owner, line in [*self.lines.items()]:
             for _ in range(len(line)):
-                each = line.popleft()
-                (line if each[1].listening else gone).append(each)
+                if line[0][1].listening:
+                    line.rotate(-1)
+                else:
+                    since, request = line.popleft()
+                    gone.append((owner, request, since))
             if line:
                 self.delay_s = max(self.delay_s, now - line[0][0])
             else:
@@ -334,9 +364,8 @@ class Admission:
         self.waiting -= len(gone)
         if self.delay_s >= DELAY_S_MIN and self._is_busy():
             self._note_overload()
-        for since, request in gone:  # last, as they may queue others
-            self.gives_up_after(now - since)
-            request.drop()
+        for each in gone:  # last, as they may queue others
+            self._drop(*each)
 
     def _fill(self) -> None:
         """Owners take turns. Those with only hopeless requests get one when no other owner wants it."""
@@ -373,8 +402,7 @@ class Admission:
             if request.listening:
                 request.start(room)
             else:
-                self.gives_up_after(now - since)
-                request.drop()
+                self._drop(owner, request, since)
 
     def _note_overload(self) -> None:
         owner = max(self.lines, key=lambda each: len(self.lines[each]))

@@ -14,5 +14,8 @@ class Passes:
     def need_pass_in(self, seconds):
         pass
 
+    def shares_worker(self, group):
+        return False
+
     def waits_for_worker(self, group):
         return group in self.blocked

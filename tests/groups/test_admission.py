@@ -138,7 +138,6 @@ async def test_latency_that_fewer_requests_would_not_lower_is_not_throttled(flee
     assert max(each.took_s for each in calls) < 2
 
 
-@pytest.mark.xfail(reason="the best latency is that of the quick calls, so the limit collapses")
 @simulated
 async def test_nor_is_it_when_calls_were_quick_a_moment_ago(fleet, monkeypatch):
     service = await open_service(fleet, monkeypatch, "group", cost_s=0)

@@ -35,9 +35,7 @@ async def surge(service, load):
         *((way, 2, {}) for way in WAYS),
         ("group", 5, {}),
         ("group", 3, {"blocking": True}),
-        pytest.param(
-            "connected machine", 5, {"blocking": True}, marks=pytest.mark.xfail(reason="goodput has gaps")
-        ),
+        ("connected machine", 5, {"blocking": True}),
         ("group", 2, {"hosts": 3}),
         ("connected call", 2, {"hosts": 3}),
     ],
@@ -53,7 +51,6 @@ async def test_goodput_stays_high_and_service_returns(fleet, monkeypatch, way, l
     assert not service.admission.running
 
 
-@pytest.mark.xfail(reason="only a host that is busy itself holds requests back")
 @pytest.mark.parametrize("way", ["machine", "call"])
 @simulated
 async def test_the_same_through_a_host_without_a_replica(fleet, monkeypatch, way):

@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import OutcomeUnknown, ProposalDropped
-from multiraft.groups.admission import GAVE_UP, Admission, Ticket
+from multiraft.groups.admission import DELAY_S_MIN, GAVE_UP, Admission, Ticket
 from multiraft.host.unexpected import log_unexpected
 from multiraft.runtime.shares import Limiter
 
@@ -316,12 +316,9 @@ class Batcher:
 
     def finish(self, request: Routed, value: object) -> None:
         request.batch = None
-        if (
-            self._admission.waiting
-            and request.ticket is not None
-            and not getattr(request.waiter, "listening", True)
-        ):
-            self._admission.was_in_vain(request.ticket)
+        is_late = self._admission.latency_s > DELAY_S_MIN and not getattr(request.waiter, "listening", True)
+        if is_late and request.ticket is not None:
+            self._admission.was_in_vain(request.ticket, self._ranges.find(request.key).group)
         try:
             request.waiter.resolve(value)
         except Exception as error:
