@@ -129,7 +129,7 @@ class Admission:
         self._slow: dict[GroupId, float] = {}
         """Owners with a backlog, perhaps on another host, and when that was last seen."""
         self._abandoned: dict[GroupId | None, list[Ticket]] = {}
-        self._now = self._looked_at = self._swept_at = self._filled_at = host.clock.now()
+        self._now = self._looked_at = self._swept_at = self._filled_at = self._ended_at = host.clock.now()
         self._ages = self._squares = 0.0
         """Sums over the requests that have ended since the last look."""
         self._rate, self._left, self._stretch, self._slack = 0.0, 0.0, 1.0, Slack()
@@ -195,28 +195,34 @@ class Admission:
         now = self._read_clock()
         if now > self._now + IDLE_S and self.limit < NO_LIMIT:
             self.limit, self._base_s, self._rate, self.latency_s = LIMIT_FIRST, LAPSE_S, 0.0, 0.0
-            self._slack = Slack()
+            self._slack, self._ended_at = Slack(), now
         self._now, self.due_at = now, now + LOOK_S
 
     def _leave(self, ticket: Ticket, count: int) -> None:
         if ticket._aged_at != self._now:
-            ticket._aged_at, ticket._age_s = self._now, (self._read_clock() - ticket._since) / ticket.stretch
+            age_s = min(LAPSE_S, self._read_clock() - ticket._since)
+            ticket._aged_at, ticket._age_s = self._now, age_s / ticket.stretch
         self._ages += count * ticket._age_s
         self._squares += count * ticket._age_s * ticket._age_s
-        self._rate += count * ticket.stretch
         self._stretch += (ticket.stretch - self._stretch) / 16
-        self.running -= count
         self._ended += count
         ticket._count -= count
-        if not ticket._count:
+        if ticket in self._tickets:
+            self._release(ticket, count, not ticket._count)
+        elif self.due_at == inf:
+            self._wake()
+
+    def _release(self, ticket: Ticket, count: int, is_last: bool) -> None:
+        self.running -= count
+        if is_last:
             del self._tickets[ticket]
         if ticket._owner is not None:
             if left := self._held[ticket._owner] - count:
                 self._held[ticket._owner] = left
             else:
                 del self._held[ticket._owner]
-            if self._abandoned and ticket._owner in self._abandoned:
-                self._end_abandoned(ticket)
+        if self._abandoned and ticket._owner in self._abandoned:
+            self._end_abandoned(ticket)
         if self.due_at and self.waiting:
             self.due_at = 0.0
             self._host.need_pass()
@@ -232,8 +238,11 @@ class Admission:
             self._abandoned[ticket._owner] = later
 
     def _linger(self, ticket: Ticket) -> None:
-        if ticket in (abandoned := self._abandoned.setdefault(ticket._owner, []))[-1:]:
-            return  # a connection's task has the ticket of the call within it
+        if (
+            ticket not in self._tickets
+            or ticket in (abandoned := self._abandoned.setdefault(ticket._owner, []))[-1:]
+        ):
+            return  # it has lapsed, or a connection's task has the ticket of the call within it
         abandoned.append(ticket)
         self.was_in_vain(ticket, ticket._owner or 0)
 
@@ -273,7 +282,7 @@ class Admission:
         """Adjust the limit, and start what it allows."""
         passed_s, self._now, self._shared = now - self._now, now, None
         while self._tickets and (oldest := next(iter(self._tickets)))._since < now - LAPSE_S:
-            oldest.end()
+            self._release(oldest, oldest._count, True)
         if now >= min(self._timer_at, self._looked_at + BUSY_S):
             self._measure_load(now, disk_is_behind)
         self._adjust(passed_s)
@@ -314,7 +323,7 @@ class Admission:
 
     def _timeout_s(self) -> float:
         """That of the callers, if more than a few give up."""
-        return self.patience.seconds(self._now) if self._left > LEFT_PART * self._rate else inf
+        return self.patience.seconds(self._now) if self._left > LEFT_PART * self._rate * RATE_S else inf
 
     def _target_s(self) -> float:
         delay_s = min(DELAY_S_MAX, self._timeout_s() * TIMEOUT_PART)
@@ -322,16 +331,30 @@ class Admission:
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
-        return self._rate / RATE_S * self._target_s()
+        return self._rate * self._target_s()
 
     def _adjust(self, passed_s: float) -> None:
-        """Each request that has ended moves the limit, so that it takes about one latency to be right."""
-        ended, self._ended, kept = self._ended, 0, 1 / (1 + min(passed_s, RATE_S) / RATE_S)
-        self._rate, self._left = kept * self._rate, kept * self._left
+        ended, self._ended = self._ended, 0
+        self._left /= 1 + passed_s / RATE_S
+        if ended:  # and not meanwhile: a long batch would look like a high rate when it ends
+            since_s = self._now - self._ended_at
+            self._rate += (ended * self._stretch - self._rate * since_s) / (
+                max(RATE_S, self.latency_s) + since_s
+            )
+            self._ended_at = self._now
         is_busy, callers_give_up = self._is_busy(), self._timeout_s() < inf
-        self._slack.observe(passed_s, ended, is_limited=self.waiting > 0, callers_give_up=callers_give_up)
-        if not ended or self.limit == NO_LIMIT:
+        self._slack.observe(
+            passed_s, ended, self.latency_s, is_limited=self.waiting > 0, callers_give_up=callers_give_up
+        )
+        if self.limit == NO_LIMIT:
             return
+        if ended:
+            self._follow_latency(ended, is_busy=is_busy, callers_give_up=callers_give_up)
+        if is_busy:
+            self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
+
+    def _follow_latency(self, ended: int, *, is_busy: bool, callers_give_up: bool) -> None:
+        """Each request that has ended moves the limit, so that it takes about one latency to be right."""
         latest_s, self._ages, self._squares = self._squares / (self._ages or 1), 0.0, 0.0
         self.latency_s += (latest_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
         self._base_s = min(self._base_s, latest_s)
@@ -343,8 +366,6 @@ class Admission:
         elif used <= 1 and (self.waiting or self.limit < LIMIT_FIRST):
             # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
             self.limit += ended * min(1.0, 1 - used + 1 / self.limit)
-        if is_busy:
-            self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
 
     def _sweep(self, now: float) -> None:
         """Callers leave without telling this class."""

@@ -10,9 +10,9 @@ from typing import Final
 
 REVIEW_S: Final = 1.5
 FACTOR_MAX: Final = 16.0
-SAME_PART: Final = 0.15
-"""Rates that differ by less are the same."""
-HOLD_S: Final = 30.0
+GAIN: Final = 1.4
+"""A higher factor has to raise the rate by so much."""
+HOLD_S: Final = 15.0
 """Between two trials of a higher factor, if the first did not pay."""
 
 
@@ -23,12 +23,14 @@ class Slack:
         self.factor = 1.0
         self._passed_s = self._limited_s = self._ended = self._peak = self._tried_at_rate = self._hold_s = 0.0
 
-    def observe(self, passed_s: float, ended: int, *, is_limited: bool, callers_give_up: bool) -> None:
+    def observe(
+        self, passed_s: float, ended: int, latency_s: float, *, is_limited: bool, callers_give_up: bool
+    ) -> None:
         self._passed_s += passed_s
         self._limited_s += passed_s * is_limited
         self._ended += ended
         self._hold_s = HOLD_S if callers_give_up else self._hold_s - passed_s
-        if self._passed_s >= REVIEW_S and self._ended:
+        if ended and self._passed_s >= max(REVIEW_S, 2 * latency_s):
             self._review(
                 self._ended / self._passed_s, self._limited_s > 0.7 * self._passed_s, callers_give_up
             )
@@ -45,7 +47,7 @@ class Slack:
             change = 0.6
         elif self._hold_s > 0:
             change = 1.0
-        elif abs(rate - before) < SAME_PART * rate:
+        elif rate < GAIN * before:
             change, self._hold_s = 0.5, HOLD_S
         else:
             change, self._tried_at_rate = 2.0, rate

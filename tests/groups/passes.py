@@ -14,7 +14,7 @@ class Passes:
     def need_pass_in(self, seconds):
         pass
 
-    def shares_worker(self, group):
+    def shares_worker(self, _group):
         return False
 
     def waits_for_worker(self, group):

@@ -92,8 +92,8 @@ async def test_held_proposals_keep_their_order_and_do_not_count_as_queued(fleet,
 async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     async def body(tx):
         await tx.get(b"a key")
-        backlog.extend(await service.backlog(15))
-        await trio.sleep(6)
+        backlog.extend(await service.backlog(22))
+        await trio.sleep(13)
         tx.put(b"a key", b"1")
         return trio.current_time()
 
@@ -274,5 +274,6 @@ async def test_health_status_and_metrics_name_the_limit(fleet, monkeypatch, limi
     assert health["queue_delay_s"] > 0.5
     assert f"{named} is the limit" in verdict_line(health)
     await outcomes(calls)
+    await trio.sleep(4)
     health, limits = await shown()
     assert (health["limited_by"], health["queue_delay_s"], health["overload"], limits) == (None, 0, None, [])

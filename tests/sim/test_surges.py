@@ -54,7 +54,7 @@ async def test_goodput_stays_high_and_service_returns(fleet, monkeypatch, way, l
 @pytest.mark.parametrize("way", ["machine", "call"])
 @simulated
 async def test_the_same_through_a_host_without_a_replica(fleet, monkeypatch, way):
-    service = await open_service(fleet, monkeypatch, way, hosts=2)
+    service = await open_service(fleet, monkeypatch, way, hosts=3)
     await fleet.place(1, fleet.hosts[1])
     goodput, later = await surge(service, 2)
     assert goodput > 0.7

@@ -167,7 +167,6 @@ class Batcher:
             request.waiter.fail(ProposalDropped("too many requests are in progress on this host"))
             return
         self.pending_bytes += request.size + REQUEST_BYTES
-        request.ticket = None
         if order is not None:
             if order.held or not self._start(request, order):
                 order.held.append(request)
@@ -316,15 +315,19 @@ class Batcher:
 
     def finish(self, request: Routed, value: object) -> None:
         request.batch = None
-        is_late = self._admission.latency_s > DELAY_S_MIN and not getattr(request.waiter, "listening", True)
-        if is_late and request.ticket is not None:
-            self._admission.was_in_vain(request.ticket, self._ranges.find(request.key).group)
+        if self._admission.latency_s > DELAY_S_MIN and not getattr(request.waiter, "listening", True):
+            self.abandoned(request)
         try:
             request.waiter.resolve(value)
         except Exception as error:
             log_unexpected(error)
             _tell(request, OutcomeUnknown(f"the result could not be delivered: {error!a:.200}"))
         self._ended(request)
+
+    def abandoned(self, request: Routed) -> None:
+        """Its caller has left. That tells admission something, if it was in progress."""
+        if request.ticket is not None:
+            self._admission.was_in_vain(request.ticket, self._ranges.find(request.key).group)
 
     def fail(self, request: Routed, error: Exception, behind: Exception | None = None) -> None:
         """With `behind`, the unsent requests of its stream fail with that, and do not each wait in turn."""

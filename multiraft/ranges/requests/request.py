@@ -50,7 +50,7 @@ class Request(Routed):
     ) -> None:
         self.calls, self.reads, self.token, self.write, self.waiter = calls, reads, token, write, waiter
         self.alone = self.is_piece = self.urgent = False
-        self.stream = self.span = None
+        self.stream = self.span = self.ticket = None
         self.age, self.reply_bytes_max = b"", 0
         self.retry: Retry | None = None
         self.body: Any

@@ -124,7 +124,11 @@ class Sender:
         request = Request(calls, write, later, reads, token)
         request.age, request.is_piece = age, is_piece
         self.submit(request)
-        results: Sequence[Any] = await later
+        try:
+            results: Sequence[Any] = await later
+        except trio.Cancelled:
+            self.batcher.abandoned(request)
+            raise
         return results
 
     async def _end_holds(self) -> None:

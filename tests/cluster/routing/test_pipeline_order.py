@@ -24,7 +24,7 @@ class Write(Routed):
         self.keys, self.value, self.outcomes = keys, value, []
         self.key, self.size, self.write, self.alone, self.stream = min(keys), 1, True, False, None
         self.span = (min(keys), max(keys) + b"\0") if len(keys) > 1 else None
-        self.urgent, self.listening = False, True
+        self.urgent, self.listening, self.ticket = False, True, None
         self.waiter, self.resolve, self.fail = self, self.outcomes.append, self.outcomes.append
 
 
