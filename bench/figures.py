@@ -22,6 +22,7 @@ QUICK = {
     "scaling": ("--seconds", "3"),
     "etcd": ("--seconds", "3"),
     "rate": (),
+    "overload": (),
     "scaleout": ("--hosts", "3", "12"),
     "transactions": (),
     "large": ("--megabytes", "100"),

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from bench.bench_overload import APPLY_S
 from bench.measure import ROOT
 from bench.tables import Line, newest, prune_results, write_tables
 
@@ -112,6 +113,22 @@ def scaling() -> Any:
     return figure
 
 
+def overload() -> Any:
+    found = points(newest("overload"), "offered", "goodput")
+    figure, axes = plt.subplots(figsize=(7.2, 3.6), layout="constrained")
+    line(axes, found, "results within 1 s", OURS)
+    capacity, most = 1 / APPLY_S, found[-1][0]
+    axes.plot(
+        [0, capacity, most], [0, capacity, capacity], color=BARE, linestyle="--", label="what apply allows"
+    )
+    axes.set(
+        xlim=(0, None), ylim=(0, None), xlabel="proposals offered per second", ylabel="results per second"
+    )
+    axes.set(title="Goodput by offered load (three hosts)")
+    axes.legend(loc="lower right")
+    return figure
+
+
 def scaleout() -> Any:
     lines = newest("scaleout")
     names = {"put": "Puts", "get": "Gets", "batch": "Two-range batches"}
@@ -164,6 +181,7 @@ def idle() -> Any:
 DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
     "contention": ("contention", contention),
     "idle": ("idle", idle),
+    "overload": ("overload", overload),
     "scaling": ("scaling", scaling),
     "scaleout": ("scaleout", scaleout),
 }

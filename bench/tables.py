@@ -192,6 +192,11 @@ def rate(lines: Sequence[Line]) -> str:
     )
 
 
+def overload(lines: Sequence[Line]) -> str:
+    p50 = digits(max(line["figures"]["p50_ms"]["median"] for line in lines))
+    return f"![Goodput](plots/overload.svg)\n\nAt every load, half of the results took at most {p50} ms."
+
+
 def transactions(lines: Sequence[Line]) -> str:
     return columns(
         lines,
@@ -262,6 +267,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "scaling": scaling,
     "etcd": etcd,
     "rate": rate,
+    "overload": overload,
     "scaleout": scaleout,
     "transactions": transactions,
     "large": large,

@@ -6,6 +6,8 @@ from math import inf
 from typing import Final
 
 MEMORY_S: Final = 3.0
+STANDING_S, GUESS_S = 0.2, 1.0
+"""When a queue first gets this old, callers are taken to have this timeout. They would show it too late."""
 OUTLASTED: Final = 1.5
 """A request that has waited for this multiple of the usual timeout has a longer one, or none."""
 
@@ -20,7 +22,7 @@ class Patience:
 
     def __init__(self) -> None:
         self._typical_s = self._longest_s = 0.0
-        self._until = self._longest_until = -inf
+        self._until = self._longest_until = self._stood_at = -inf
         self._was_oldest = False
 
     def gave_up(self, waited_s: float, now: float) -> None:
@@ -39,6 +41,10 @@ class Patience:
 
     def takes_oldest(self, oldest_s: float, newest_s: float, now: float) -> bool:
         """Choose between the two ends of a queue, by how long they have waited."""
+        if oldest_s > STANDING_S:
+            if now >= max(self._until, self._stood_at + MEMORY_S):
+                self.gave_up(GUESS_S, now)
+            self._stood_at = now
         if now >= self._until:
             return True
         has_outlasted = oldest_s >= OUTLASTED * self.seconds(now)

@@ -60,7 +60,11 @@ class Fleet:
         for host in self.hosts:
             vars(host).update(attributes, wall_clock=self, join=("h1:1",) * (host.number > 1))
             host.config = HostConfig(
-                data_dir=DATA_DIR, listen=host.address, cluster_id="sim", election_ticks=5, leader_wait_s=2.0
+                data_dir=DATA_DIR,
+                listen=host.address,
+                cluster_id="sim",
+                election_ticks=getattr(host, "election_ticks", 5),
+                leader_wait_s=2.0,
             )
             self.network.add(host)
         for host in self.hosts:

@@ -60,6 +60,8 @@ class Costly:
     """
 
     cost_s, call_s, blocking, sync_s, job_s = COST_S, 0.0, False, 0.001, None
+    election_ticks = 20
+    """Here a batch of functions is not cut by time, so it blocks its host for longer than on a real one."""
 
     def __init__(self, fleet, number):
         super().__init__(fleet, number)
