@@ -101,8 +101,8 @@ async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     async with service.client.lock(b"a lock", ttl=6):
         ended_at = await service.client.transact(body)
         assert trio.current_time() - ended_at < 1.5
+        assert sum(each.outcome is None for each in backlog) > 4 * CAPACITY, "other requests do wait"
         seen = await service.client.watch(b"a lock")
-        assert trio.current_time() - ended_at > 4, "other requests do wait"
         assert await outcomes(backlog) == {"done": len(backlog)}
     assert seen
 
