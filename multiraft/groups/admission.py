@@ -20,7 +20,7 @@ from multiraft.interfaces import Clock
 from multiraft.runtime.patience import Patience
 from multiraft.types import GroupId
 
-DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.32, 0.27
+DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.32, 0.23
 """The target: how long requests may be in progress. While callers give up, this part of their timeout."""
 BASE_FACTOR: Final = 2.5
 """The target is at least this multiple of the best latency. Fewer requests would not be much quicker."""
@@ -331,16 +331,14 @@ class Admission:
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
-        return self._rate * self._target_s() * (1.0 if self._timeout_s() == inf else self._stretch)
+        return self._rate * self._target_s() * self._stretch**0.5
 
     def _adjust(self, passed_s: float) -> None:
         ended, self._ended = self._ended, 0
         self._left /= 1 + passed_s / RATE_S
         if ended:  # and not meanwhile: a long batch would look like a high rate when it ends
             since_s = self._now - self._ended_at
-            self._rate += (ended - self._rate * since_s) / (
-                max(RATE_S, self.latency_s) + since_s
-            )
+            self._rate += (ended - self._rate * since_s) / (max(RATE_S, self.latency_s) + since_s)
             self._ended_at = self._now
         is_busy, callers_give_up = self._is_busy(), self._timeout_s() < inf
         self._slack.observe(
@@ -396,6 +394,7 @@ class Admission:
         if (
             self._is_batching
             and self.running > LOT_PART * limit
+            and 2 * self.waiting >= limit
             and now < self._filled_at + 3 * self._target_s()
         ):
             return

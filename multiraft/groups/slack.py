@@ -20,7 +20,7 @@ class Slack:
     """`factor` multiplies the time for which requests may be in progress."""
 
     def __init__(self) -> None:
-        self.factor = 1.0
+        self.factor, self._is_trial = 1.0, False
         self._passed_s = self._limited_s = self._ended = self._peak = self._tried_at_rate = self._hold_s = 0.0
 
     def observe(
@@ -29,6 +29,8 @@ class Slack:
         self._passed_s += passed_s
         self._limited_s += passed_s * is_limited
         self._ended += ended
+        if callers_give_up and self._is_trial:  # it was raised for callers that seemed to have time
+            self.factor, self._is_trial = 1.0, False
         self._hold_s = HOLD_S if callers_give_up else self._hold_s - passed_s
         if ended and self._passed_s >= max(REVIEW_S, 2 * latency_s):
             self._review(
@@ -41,14 +43,14 @@ class Slack:
         self._peak = max(rate, 0.9 * self._peak)
         if not was_limited:
             change = 0.95
-        elif rate < self._peak / 2:
-            change = 2.0
+        elif rate < self._peak / 3:
+            change, self._is_trial = 2.0, False
         elif callers_give_up:
-            change = 0.6
+            change = 0.9
         elif self._hold_s > 0:
             change = 1.0
         elif rate < GAIN * before:
             change, self._hold_s = 0.5, HOLD_S
         else:
-            change, self._tried_at_rate = 2.0, rate
+            change, self._tried_at_rate, self._is_trial = 2.0, rate, self._is_trial or self.factor == 1
         self.factor = min(FACTOR_MAX, max(1.0, change * self.factor))

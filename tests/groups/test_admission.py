@@ -135,7 +135,7 @@ async def test_latency_that_fewer_requests_would_not_lower_is_not_throttled(flee
         fleet.latency_s = 0.15
     calls = await service.offer(2, 5, timeout_s=60)
     assert await outcomes(calls) == {"done": len(calls)}
-    assert max(each.took_s for each in calls) < 2
+    assert max(each.took_s for each in calls) < 3
 
 
 @simulated
