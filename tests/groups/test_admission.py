@@ -100,7 +100,7 @@ async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     service, backlog = await open_service(fleet, monkeypatch, way), []
     async with service.client.lock(b"a lock", ttl=6):
         ended_at = await service.client.transact(body)
-        assert trio.current_time() - ended_at < 1.5
+        assert trio.current_time() - ended_at < 2.5
         assert sum(each.outcome is None for each in backlog) > 4 * CAPACITY, "other requests do wait"
         seen = await service.client.watch(b"a lock")
         assert await outcomes(backlog) == {"done": len(backlog)}

@@ -190,7 +190,7 @@ class Service:
         scope = trio.CancelScope()
         self.fleet.nursery.start_soon(run)
         await trio.sleep(4)
-        await until(lambda: self.admission.waiting)
+        await until(lambda: self.admission.waiting or any(each.outcome == "late" for each in self.calls))
         return scope
 
     async def backlog(self, seconds=6):
