@@ -25,7 +25,7 @@ class HeldGroup:
 
     @property
     def listening(self) -> bool:
-        return not self._table.waiters or listens(self._table.waiters[-1])
+        return not self._table.waiters or any(map(listens, reversed(self._table.waiters)))
 
     def start(self, room: int) -> None:
         if self._leave_line():

@@ -87,6 +87,18 @@ async def test_held_proposals_keep_their_order_and_do_not_count_as_queued(fleet,
     assert service.process.applied == names
 
 
+@simulated
+async def test_a_group_gets_its_turn_although_its_newest_caller_has_left(fleet, monkeypatch):
+    service = await open_service(fleet, monkeypatch, "group")
+    await service.backlog(30)
+    await trio.sleep(4)
+    light = [service.start(LIGHT) for _ in range(100)]
+    await trio.sleep(0.01)
+    service.start(LIGHT, timeout_s=0.02)
+    assert await outcomes(light) == {"done": 100}
+    assert max(each.took_s for each in light) < 10
+
+
 @pytest.mark.parametrize("way", ["call", "connected call"])
 @simulated
 async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
