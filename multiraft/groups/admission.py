@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from itertools import islice
-from math import inf
+from math import inf, sqrt
 from typing import Final, Protocol
 
 from multiraft.groups.slack import Slack
@@ -331,7 +331,7 @@ class Admission:
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
-        return self._rate * self._target_s() * self._stretch**0.5
+        return self._rate * self._target_s() * sqrt(self._stretch)
 
     def _adjust(self, passed_s: float) -> None:
         ended, self._ended = self._ended, 0

@@ -284,9 +284,9 @@ async def test_tasks_that_propose_again_fill_whole_runs(
     runs: list[int] = []
     proposed = ProposalTable.proposed
 
-    def listening(table: ProposalTable, run: Run, term: Term, waiters: list[Waiter], tries: int = 0) -> None:
+    def listening(table: ProposalTable, run: Run, term: Term, waiters: list[Waiter], *rest) -> None:
         runs.append(run.count)
-        proposed(table, run, term, waiters, tries)
+        proposed(table, run, term, waiters, *rest)
 
     monkeypatch.setattr(ProposalTable, "proposed", listening)
 
