@@ -433,6 +433,10 @@ class Admission:
         self._overload = "disk" if self._disk_load >= BUSY_PART else limit, self.delay_s
         self._overload_until = self._now + OVERLOAD_S
 
+    def may_wait_in_vain(self) -> bool:
+        """Otherwise the lines are the best place to wait: they leave the host no gaps."""
+        return self.patience.seconds(self._now) < inf or self.delay_s > LAPSE_S
+
     def overload(self) -> tuple[str | None, float]:
         """What requests wait for, and for how long: "cpu", "disk", a group, or None if they hardly wait.
 

@@ -49,8 +49,8 @@ class Slack:
             change = 0.9
         elif self._hold_s > 0:
             change = 1.0
-        elif rate < GAIN * before:
-            change, self._hold_s = 0.5, HOLD_S
+        elif rate < GAIN * before:  # the first doubling stays: a small gain is hard to measure
+            change, self._hold_s = 0.5 if self.factor >= 4 else 1.0, HOLD_S
         else:
             change, self._tried_at_rate, self._is_trial = 2.0, rate, self._is_trial or self.factor == 1
         self.factor = min(FACTOR_MAX, max(1.0, change * self.factor))

@@ -83,7 +83,7 @@ class BaseService(ABC):
             return self._slow_down
         self._slow_down_at, self._slow_down = now, None
         factor = 1.5 * admission.limit / (admission.running + admission.waiting + 1)
-        if factor < 1 and admission.overload()[0] is not None:
+        if factor < 1 and admission.overload()[0] is not None and admission.may_wait_in_vain():
             spans: list[tuple[bytes, bytes | None]] = [(b"", None)]
             if len(admission.lines) <= SPANS_MAX:
                 least = admission.waiting / len(admission.lines) / 4
