@@ -26,7 +26,7 @@ R = TypeVar("R", bound=Waits)
 
 class Lane(Generic[R]):
     """An overloaded host asks for a smaller `window`. Else it would spend its time on reading requests and
-    then their withdrawals. Here they wait for nothing.
+    then their withdrawals. Here waiting costs it nothing.
     """
 
     def __init__(self) -> None:

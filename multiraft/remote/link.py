@@ -71,7 +71,6 @@ class Request:
         """One that cannot be repeated waits `wait_s` for its reply, even from a host that has failed."""
         self.message, self.wait_s = message, wait_s
         self.body, self.lane, self.timeout_s = dumps(message.encode()), lane, timeout_s
-        self.is_withdrawable = message.is_withdrawable
         self.is_cancellable = message.is_cancellable and len(self.body) <= wire.INLINE_BYTES_MAX
 
 
@@ -155,7 +154,7 @@ class Link:
             self._finish(request, None)
         elif request.id not in self._sent or request.connection is not None:
             return
-        elif request.is_withdrawable and self.hello is not None and self.hello.get("withdraws"):
+        elif request.message.is_withdrawable and self.hello is not None and self.hello.get("withdraws"):
             request.is_abandoned = True
             self._abandoned.append(request.id)
             self._flush_soon()

@@ -50,6 +50,7 @@ class HeldGroup:
             return not listens(waiter)
         began, deadline = times
         now, timeout_s = trio.current_time(), deadline - began
-        if now - began > timeout_s / 4:  # no need to wait until a caller has left
+        # No need to wait until a caller has left. One that was cancelled at once has the timeout -inf.
+        if now - began > timeout_s / 4 > 0:
             self._admission.gives_up_after(timeout_s)
         return deadline - now < min(2 * self._admission.latency_s, timeout_s / 2) or not listens(waiter)

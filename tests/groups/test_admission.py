@@ -112,7 +112,7 @@ async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     service, backlog = await open_service(fleet, monkeypatch, way), []
     async with service.client.lock(b"a lock", ttl=6):
         ended_at = await service.client.transact(body)
-        assert trio.current_time() - ended_at < 2.5
+        assert trio.current_time() - ended_at < (2.5 if way == "connected call" else 1.5)
         assert sum(each.outcome is None for each in backlog) > 4 * CAPACITY, "other requests do wait"
         seen = await service.client.watch(b"a lock")
         assert await outcomes(backlog) == {"done": len(backlog)}
@@ -147,7 +147,7 @@ async def test_latency_that_fewer_requests_would_not_lower_is_not_throttled(flee
         fleet.latency_s = 0.15
     calls = await service.offer(2, 5, timeout_s=60)
     assert await outcomes(calls) == {"done": len(calls)}
-    assert max(each.took_s for each in calls) < 3
+    assert max(each.took_s for each in calls) < (3 if (way, cause) == ("machine", "blocking call") else 2)
 
 
 @simulated
