@@ -168,6 +168,7 @@ async def serving(
         if door.probes is not None:
             door.probes.stop_listening()
         with trio.move_on_after(SEND_AWAY_S):
+            await app.before_close()
             while app.send_away() and door.server.connections:  # noqa: ASYNC110 - once in a host's life
                 await trio.sleep(POLL_S)
         with trio.move_on_after(DRAIN_S):

@@ -133,6 +133,8 @@ class HttpApp(QuartTrio):
         """Paths that have another limit than `body_bytes_max`."""
         self.upgrades: set[str] = set()
         """Paths whose GET route can `accept` a WebSocket (upgrade.py)."""
+        self.before_close: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """While requests are still served."""
         self.send_away: Callable[[], bool] = lambda: False
         """Called when the host closes, until it returns False. Meanwhile connections stay open."""
         self._under_way = 0

@@ -42,8 +42,8 @@ LEFT_PART: Final = 0.05
 SLOW_OWNER_S: Final = 1.0
 """How long an owner counts as the cause of a backlog."""
 OVERLOAD_S: Final = 3.0
-SWEEP_S: Final = 0.05
-SWEPT_PER_S: Final = 100_000
+SWEEP_S, SWEEP_PART = 0.05, 0.03
+"""The least time between two searches for callers that have left, and the most of the time that they take."""
 SAMPLED_OWNERS: Final = 16
 STEPS_STRETCH: Final = 2
 """For a request with several steps. It needs more company for batches of the same size."""
@@ -80,11 +80,13 @@ class Host(Protocol):
 class Ticket:
     """Requests in progress that started together. They may take `stretch` times the target."""
 
-    __slots__ = ("_admission", "_age_s", "_aged_at", "_count", "_owner", "_since", "stretch")
+    __slots__ = ("_admission", "_age_s", "_aged_at", "_among", "_count", "_owner", "_since", "stretch")
 
     def __init__(self, admission: Admission, owner: GroupId | None) -> None:
         self._admission, self._owner, self._since = admission, owner, admission._now
         self._count, self.stretch, self._age_s, self._aged_at = 0, 1, 0.0, -inf
+        self._among = min(admission.limit, admission.running + admission.waiting + 1)
+        """About how many are in progress with them."""
 
     def end(self, count: int = NO_LIMIT) -> None:
         """So many have ended, or all."""
@@ -130,14 +132,14 @@ class Admission:
         """Owners with a backlog, perhaps on another host, and when that was last seen."""
         self._abandoned: dict[GroupId | None, list[Ticket]] = {}
         self._now = self._looked_at = self._swept_at = self._filled_at = self._ended_at = host.clock.now()
-        self._ages = self._squares = 0.0
+        self._ages = self._squares = self._among = 0.0
         """Sums over the requests that have ended since the last look."""
         self._rate, self._left, self._stretch, self._slack = 0.0, 0.0, 1.0, Slack()
         self._overload: tuple[str | None, float] = None, 0.0
         self._overload_until = -inf
         self._shared: Ticket | None = None
         self._last_owner: GroupId = 0
-        self._is_batching = False
+        self._is_batching, self._sweep_s = False, SWEEP_S
         self._base_s = LAPSE_S
         """The best latency."""
         self._loop_load = self._worker_load = self._disk_load = 0.0
@@ -204,6 +206,7 @@ class Admission:
             ticket._aged_at, ticket._age_s = self._now, age_s / ticket.stretch
         self._ages += count * ticket._age_s
         self._squares += count * ticket._age_s * ticket._age_s
+        self._among += count * ticket._among
         self._stretch += (ticket.stretch - self._stretch) / 16
         self._ended += count
         ticket._count -= count
@@ -287,7 +290,7 @@ class Admission:
             self._measure_load(now, disk_is_behind)
         self._adjust(passed_s)
         if self.waiting:
-            if now >= self._swept_at + max(SWEEP_S, self.waiting / SWEPT_PER_S):
+            if now >= self._swept_at + self._sweep_s:
                 self._sweep(now)
             self._fill()
         if not self.waiting:
@@ -326,8 +329,10 @@ class Admission:
         return self.patience.seconds(self._now) if self._left > LEFT_PART * self._rate * RATE_S else inf
 
     def _target_s(self) -> float:
-        delay_s = min(DELAY_S_MAX, self._timeout_s() * TIMEOUT_PART)
-        return self._slack.factor * max(BASE_FACTOR * self._base_s, delay_s, DELAY_S_MIN)
+        timeout_s = self._timeout_s()
+        target_s = max(BASE_FACTOR * self._base_s, min(DELAY_S_MAX, timeout_s * TIMEOUT_PART), DELAY_S_MIN)
+        # Slack is of no use if the results then come too late.
+        return max(target_s, min(self._slack.factor * target_s, timeout_s / 2 / self._stretch))
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
@@ -354,20 +359,23 @@ class Admission:
     def _follow_latency(self, ended: int, *, is_busy: bool, callers_give_up: bool) -> None:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""
         latest_s, self._ages, self._squares = self._squares / (self._ages or 1), 0.0, 0.0
+        among, self._among = self._among / ended, 0.0
         self.latency_s += (latest_s - self.latency_s) * min(1.0, 4 * ended / (self.running + ended))
         self._base_s = min(self._base_s, latest_s)
         # Among cheap requests, slow ones can exceed the target. That matters only if their callers give up.
         used = self.latency_s / self._target_s() if callers_give_up else 0.0
         if used > 1 and is_busy:
             limit = self.limit if self.waiting else min(self.limit, self.running + ended)
-            self.limit = max(LIMIT_MIN, limit - ended * min(0.5, 1 - 1 / used))
+            # Requests that started under a higher limit say nothing against one that has fallen since.
+            enough = min(limit, among / used)
+            self.limit = max(LIMIT_MIN, enough, limit - ended * min(0.5, 1 - 1 / used))
         elif used <= 1 and (self.waiting or self.limit < LIMIT_FIRST):
             # The last term favours small limits, so hosts that share a bottleneck come to equal ones.
             self.limit += ended * min(1.0, 1 - used + 1 / self.limit)
 
     def _sweep(self, now: float) -> None:
         """Callers leave without telling this class."""
-        self._swept_at, self.delay_s = now, 0.0
+        self._swept_at, self.delay_s, began = now, 0.0, self._read_clock()
         gone: list[tuple[GroupId, Queued, float]] = []
         for owner, line in [*self.lines.items()]:
             for _ in range(len(line)):
@@ -381,6 +389,7 @@ class Admission:
             else:
                 del self.lines[owner]
         self.waiting -= len(gone)
+        self._sweep_s = min(SLOW_OWNER_S / 2, max(SWEEP_S, (self._read_clock() - began) / SWEEP_PART))
         if self.delay_s >= DELAY_S_MIN and self._is_busy():
             self._note_overload()
         for each in gone:  # last, as they may queue others

@@ -44,7 +44,11 @@ async def leave(host: HostState, farewell: Farewell, patience_s: float) -> None:
     """
     await farewell.say(patience_s)
     with trio.move_on_at(min(farewell.until, trio.current_time() + PATIENCE_S)):
-        await _hand_over(host, partial(_heir, closes=farewell.closes))
+        await transfer_all(host, farewell)
+
+
+async def transfer_all(host: HostState, farewell: Farewell) -> None:
+    await _hand_over(host, partial(_heir, closes=farewell.closes))
 
 
 async def give_way(

@@ -112,6 +112,10 @@ class LeaderBalance:
 
     # --- asking --------------------------------------------------------------------------------
 
+    def ask_now(self) -> None:
+        """The host gave its groups away itself, and has waited enough."""
+        self._settled_at = self._ticks
+
     def tick(self) -> list[Group]:
         """A tick interval is over. The groups whose members here are to ask for the leadership now."""
         self._ticks += 1

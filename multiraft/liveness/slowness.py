@@ -44,9 +44,11 @@ TIMES: Final = 5
 SYNC_S_REPORTED: Final = 0.1
 """Such a disk is reported even if no other is faster."""
 STARVED_CPU: Final = 1 / 3
-STARVED_CPU_TIMES: Final = 2
+STARVED_CPU_TIMES, STARVED_CPU_TIMES_BUSY = 1.25, 0.7
 """A late host that uses more of a core, or so many times as much as a peer, is busy. Its work would follow
-its leaders to the next host."""
+its leaders to the next host. The second is for a peer that has no CPU to spare either."""
+BUSY_LATE_S: Final = 0.007
+"""A host whose timers are so late has no CPU to spare, however little it uses."""
 HOLD_S, HOLD_S_MAX = 30.0, 600.0
 """How long a host must be well before it leads again; twice as long after each relapse. With less to do, it
 may seem well too soon."""
@@ -80,7 +82,8 @@ DISK, CPU = 1, 2
 
 def is_faster(peer: Reading, own: Reading) -> bool:
     """Whether groups would be much better off with a leader on `peer`."""
-    is_starved = own.late_s >= LATE_S_MIN and own.cpu < min(STARVED_CPU, STARVED_CPU_TIMES * peer.cpu)
+    times = STARVED_CPU_TIMES if peer.late_s < BUSY_LATE_S else STARVED_CPU_TIMES_BUSY
+    is_starved = own.late_s >= LATE_S_MIN and own.cpu < min(STARVED_CPU, times * peer.cpu)
     has_slow_disk = own.sync_s >= SYNC_S_MIN and peer.sync_s >= 0
     own_s = own.sync_s * has_slow_disk + own.late_s * is_starved
     peer_s = max(peer.sync_s, 0.0) + peer.late_s * is_starved
@@ -116,6 +119,10 @@ class _Series:
             self._count, self._total_s = count, total_s
         while self._samples and self._samples[0][0] < now - SAMPLE_S_MAX:
             self._samples.popleft()
+
+    @property
+    def latest(self) -> float:
+        return self._samples[-1][1] if self._samples else inf
 
     @property
     def least(self) -> float:
@@ -170,12 +177,16 @@ class Slowness:
         self._wakes += 1
         self._late_s += late_s
 
+    @property
+    def is_late(self) -> bool:
+        return self._late.typical >= BUSY_LATE_S
+
     def tick(self, now: float) -> None:
         """A tick interval is over."""
         if now >= self._looked[0] + LOOK_S:
             self._measure(now)
             self._judge(now)
-            if self._own.sync_s >= SYNC_S_MIN or self._own.late_s >= LATE_S_MIN:
+            if self._own.sync_s >= SYNC_S_MIN or self._own.late_s >= LATE_S_MIN or self._host.slow:
                 self._asked_at, body = now, self._encoded()
                 for peer in self._questions.neighbours():
                     if peer.is_heard:
@@ -215,14 +226,24 @@ class Slowness:
             host.slow, self._still_slow_s = reason, max(SYNC_S_MIN, own.sync_s / 2)
         if is_slow or own.sync_s >= self._still_slow_s:
             self._hold.until = now + self._hold_s
-        elif host.slow is not None and now >= self._hold.until:
+        elif host.slow is not None and (now >= self._hold.until or self._is_needed(host.slow)):
             host.slow, self._still_slow_s = None, inf
+            self._balance.ask_now()
             self._retries.clear()
             log.warning("this host is no longer slow")
         self._faster = {at for at, (each, _) in self._heard.items() if is_slow and is_faster(each, own)}
         # Without forwarding, the old leader's clients would fail.
         if self._faster and not self._round and host.config.balance_leaders and host.config.forward_proposals:
             self._round = list(host.leading)
+
+    def _is_needed(self, reason: str) -> bool:
+        """Whether the hold does more harm than a first relapse would, because a peer is short of CPU.
+
+        A follower syncs as much as a leader, so its disk has shown that it is well. Its CPU has not.
+        """
+        is_well = reason.startswith(SLOW_DISK) and self._sync.latest < self._still_slow_s / 2
+        is_missed = any(each.late_s >= BUSY_LATE_S for each, _ in self._heard.values())
+        return is_well and is_missed and self._hold.failures == 1
 
     def _transfer(self, group: Group, now: float) -> None:
         raft = group.raft
@@ -231,8 +252,9 @@ class Slowness:
         # The planner names the directory group's leader by the same call as an operator does.
         if group.id != DIRECTORY and self._balance.is_pinned(group):
             return
-        targets = transfer_targets(group, self._faster)
-        if not targets or raft.last_index - raft.progress[targets[0]].match > LAG_ENTRIES_MAX:
+        targets = transfer_targets(group, self._faster, LAG_ENTRIES_MAX)
+        targets = [each for each in targets if raft.last_index - raft.progress[each].match <= LAG_ENTRIES_MAX]
+        if not targets:
             return
         retry = self._retries.setdefault(group.id, Backoff(RETRY_S, RETRY_S_MAX, reset_after=RETRY_S_MAX))
         if now >= retry.until:

@@ -176,10 +176,10 @@ class Stalls:
                 self._attempts[group] += 1
 
 
-def transfer_targets(group: Group, among: Container[str] | None = None) -> list[MemberId]:
+def transfer_targets(group: Group, among: Container[str] | None = None, lag: int = 0) -> list[MemberId]:
     """Return the most up-to-date voters, if the other members can elect one without this host's vote.
 
-    `among`: only the members at these addresses count.
+    `among`: only the members at these addresses count. `lag`: entries that one may be behind the best.
     """
     healthy = {id_ for id_ in group.routes if group.hears(id_)} - {group.member_id}
     healthy = {id_ for id_ in healthy if group.routes[id_].address not in group.host.stalled_peers}
@@ -191,4 +191,4 @@ def transfer_targets(group: Group, among: Container[str] | None = None) -> list[
         return []
     matches = {id_: match for id_, match in group.successors().items() if id_ in healthy}
     furthest = max(matches.values(), default=0)
-    return sorted(id_ for id_, match in matches.items() if match == furthest)
+    return sorted(id_ for id_, match in matches.items() if match >= furthest - lag)

@@ -63,6 +63,9 @@ class Hosts:
         link = self._current.get(self.remote.failover.hosts[0])
         return None if link is None or link.hello is None else link.hello.get("address")
 
+    def has_hinted_links(self) -> bool:
+        return any(each.hello is not None and not each.is_retired for each in self._leaders.links.values())
+
     def hinted(self, key: bytes | None, retry: Retry, is_stale: bool = False) -> Link | None:
         """The link to a key's leader, if the call's next attempt is to go there."""
         link = self._leaders.link_for(key, is_stale) if retry.may_be_direct else None

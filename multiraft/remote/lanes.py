@@ -14,7 +14,7 @@ WINDOW_MIN: Final = 4
 GROWTH: Final = 0.125
 """What a reply adds to a window that is too small."""
 SLOW_S: Final = 3.0
-"""How long a host's `SlowDown` holds."""
+"""How long a window outlasts the last `SlowDown`, and the last request that it has held back."""
 
 
 class Waits(Protocol):
@@ -37,9 +37,10 @@ class Lane(Generic[R]):
         self._crowded, self._until = SpanMap(False), 0.0
 
     def limit(self, usual: int) -> int:
-        if self.window is not None and time.monotonic() > self._until:
+        if self.window is None or time.monotonic() > self._until:
             self.window, self._crowded = None, SpanMap(False)
-        return usual if self.window is None else min(usual, int(self.window))
+            return usual
+        return min(usual, int(self.window))
 
     def next(self) -> R:
         """Of more than can be sent."""
@@ -48,9 +49,9 @@ class Lane(Generic[R]):
         return oldest if is_oldest else newest
 
     def answered(self) -> None:
-        """While others wait."""
+        """While others wait. If the window lapsed now, the host would get them all at once."""
         if self.window is not None:
-            self.window += GROWTH
+            self.window, self._until = self.window + GROWTH, time.monotonic() + SLOW_S
 
     def slow_down(self, asked: SlowDown) -> None:
         self._crowded.update((start, end, True) for start, end in asked.spans)

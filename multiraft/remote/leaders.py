@@ -38,6 +38,7 @@ class Leaders:
     def __init__(self, remote: Remote, driver: Driver, dialled: Callable[[], str | None]) -> None:
         self.remote, self.driver, self._dialled = remote, driver, dialled
         self.hints = Hints()
+        self._last_dialled: str | None = None
         self.links: dict[str, HintedLink] = {}
         """A link that has failed stays until it has closed."""
 
@@ -52,8 +53,15 @@ class Leaders:
     def learn(self, fields: Any, *, is_dialled: bool = True) -> None:
         """Take a hint. The replicas of a hinted host say nothing about those of the dialled one."""
         if type(fields) is list and (hint := Hint.checked(fields[: 4 if is_dialled else 3])) is not None:
-            address = hint.address
-            if address is None or address == self._dialled() or not self._open(address):
+            address, dialled = hint.address, self._dialled()
+            if is_dialled and dialled != self._last_dialled:
+                self._last_dialled = dialled
+                if dialled in self.links:
+                    self.links[dialled].retire()
+                # A host first asks for all keys. After a failover it would get the calls of all other hosts.
+                if (hint.start, hint.end, address, hint.has_replica) == (b"", None, None, None):
+                    return
+            if address is None or address == dialled or not self._open(address):
                 address = None
             self.hints.learn(hint.start, hint.end, address, hint.has_replica)
 

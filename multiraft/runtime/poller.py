@@ -25,6 +25,9 @@ from multiraft.runtime import system
 
 SLEEP_S_MAX: Final = 3600.0
 """In one piece: the system takes no endless time."""
+TASKS_PART: Final = 0.5
+"""After a turn, tasks that can run have this part of its time before the next one. A handshake or a probe
+needs dozens of trio's turns, and would otherwise wait for a busy host's steps in each."""
 
 _CURRENT: Final = trio.lowlevel.RunVar["Poller | None"]("multiraft poller")
 
@@ -123,11 +126,13 @@ class Poller:
     Attributes:
         due: Whose steps this turn makes after those of the files, in order. None: there is no turn.
         checks: Called after each `wakeup`, for threads that run without the GIL and so cannot `deliver`.
+        yields_until: See `TASKS_PART`.
     """
 
     def __init__(self) -> None:
         self.due: list[Standby] | None = None
         self.checks: list[Callable[[], None]] = []
+        self.yields_until = 0.0
         self._epoll = system.open_poll()
         self._readers: dict[int, Standby] = {}
         self._delivered: deque[Callable[[], object]] = deque()
@@ -167,6 +172,7 @@ class Poller:
         events = self._epoll.poll(wait_s, len(readers) + 2)
         if not events:
             return
+        began = time.perf_counter()
         due = self.due = []
         for file, _ in events:
             if file in readers:
@@ -179,11 +185,12 @@ class Poller:
             check()
         for each in due:  # it grows meanwhile
             each.make_step()
-        self.due = None
+        self.due, now = None, time.perf_counter()
+        self.yields_until = now + TASKS_PART * (now - began)
 
 
 class PollingClock(trio.abc.Clock, trio.abc.Instrument):
-    """A clock for one `trio.run`. It makes the poller's turns, one for each of trio's, and sleeps in them.
+    """A clock for one `trio.run`. It makes the poller's turns between those of trio, and sleeps in them.
 
     Else trio wakes the poller's task for each turn, and has to watch its file anew afterwards. That is a
     tenth of the work of a host that sleeps between requests, and each frame waits for it.
@@ -233,7 +240,7 @@ class PollingClock(trio.abc.Clock, trio.abc.Instrument):
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's name
         """trio looks at its files. A busy one has not asked how long to sleep, so the turn is made here."""
-        if self._has_turned or self._poller is None:
+        if self._has_turned or self._poller is None or time.perf_counter() < self._poller.yields_until:
             self._has_turned = False
             return
         try:

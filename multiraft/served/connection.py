@@ -17,7 +17,7 @@ from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTE
 from multiraft.admin.memory import STALL_S as READER_STALL_S
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
-from multiraft.groups.admission import Ticket
+from multiraft.groups.admission import DELAY_S_MIN, Ticket
 from multiraft.groups.admitted import GIVEN
 from multiraft.host.unexpected import log_unexpected
 from multiraft.remote import wire
@@ -192,6 +192,8 @@ class Connection:
     def _admit(self, request: _Request) -> None:
         """A waiting request has no task. It can be overtaken, so its client has to withdraw it to cancel."""
         admission = self._service.admission
+        if admission.latency_s > DELAY_S_MIN:  # by the time of its reply, many more would have come here
+            self._hint(request)
         request.owner = self._service.owner_of(request.message) if self._withdraws else None
         if request.owner is None or admission.room(request.owner):
             self.start_admitted(request)
@@ -307,9 +309,15 @@ class Connection:
             if reservation is not None:
                 self._replies.release(reservation)
             return
+        if not request.has_hint:
+            self._hint(request)
+        self._add(request.id, reply, reservation)
+
+    def _hint(self, request: _Request) -> None:
+        request.has_hint = True
         if self._guided is not None and (hint := self._guided.after(request.message)) is not None:
             self._add(wire.HINT_ID, dumps(hint.encode()))
-        self._add(request.id, reply, reservation)
+            self._writer.wake()
 
     def _add(self, id_: int, reply: bytes, reservation: Reservation | None = None) -> None:
         self._frames.add(id_, reply)
@@ -383,7 +391,7 @@ class _Request:
     size = 0
     owner: int | None = None
     ticket: Ticket | None = None
-    listening = True
+    listening, has_hint = True, False
     last_reply: bytes | None = None
     """In place of its own."""
     scope: trio.CancelScope | None = None

@@ -18,6 +18,7 @@ from multiraft.config import normalize_address
 from multiraft.errors import MultiraftError
 from multiraft.failover import is_numeric, split
 from multiraft.groups.later import Later
+from multiraft.host.handover import transfer_all
 from multiraft.remote.driver import Job
 from multiraft.remote.messages import Hint, Message
 from multiraft.types import GroupId
@@ -30,6 +31,8 @@ HOSTS_MAX: Final = 4096
 LOOK_S: Final = 0.5
 """A connection gets the same hint at most once in this time."""
 TOLD_MAX: Final = 4096
+SEND_ON_S, QUIET_S = 2.0, 0.1
+"""A stopping host gives its clients the first to move. They have moved after the second without a call."""
 EVERYTHING_HERE: Final = Hint(b"", None, None)
 
 Endpoint = tuple[str, int]
@@ -103,10 +106,26 @@ class Guide:
         (others, own), cpu_s = self.calls, thread_time()
         has_all = self._peers and (not router.has_table or len(self._peers()) < router.settings.copies)
         if has_all and self.host.config.balance_leaders and not self.host.slow:
-            self.sole.hear(own / span_s, others / span_s, (cpu_s - self._cpu_s) / span_s, now)
+            # A host that is throttled, or shares its core, is at its limit with little CPU time.
+            cpu = 1.0 if self.host._scheduler.slowness.is_late else (cpu_s - self._cpu_s) / span_s
+            self.sole.hear(own / span_s, others / span_s, cpu, now)
         else:
             self.sole = SoleHost()
         self.looks, self.calls, self._looked_at, self._cpu_s = self.looks + 1, [0, 0], now, cpu_s
+
+    async def send_on(self) -> None:
+        """The host stops: transfer its leaders, and serve until hints have taken the clients to the new ones.
+
+        If it refused them first, they would all wait for a connection to one other host, and then flood it.
+        """
+        if not self.looks or trio.current_time() > self._looked_at + 2 * LOOK_S:
+            return
+        scheduler, self._peers, self.sole = self.host._scheduler, None, SoleHost()
+        with trio.move_on_after(SEND_ON_S):
+            seen = None
+            while seen != (seen := (self.looks, sum(self.calls))) or scheduler.admission.running:
+                await transfer_all(scheduler, self.host._calls.farewell)
+                await trio.sleep(QUIET_S)
 
     def address_of(self, leader: str | None, *, is_near: bool) -> str | None:
         """Where a client reaches that host. `is_near`: the client runs on this machine."""

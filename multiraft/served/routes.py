@@ -75,6 +75,7 @@ def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[
     app.add_url_rule(path, f"GET {path}", upgrade, methods=["GET"])
     app.upgrades.add(path)
     app.at_close(close)
+    app.before_close = service.guide.send_on
 
 
 def refuse_other_clusters(

@@ -263,8 +263,13 @@ class Coordinator:
         """A transaction is admitted once, as a whole: its reads are too cheap to say what it will cost."""
         ticket = ticket or await admitted(self._admission, self._owner(token))
         ticket.stretch = STEPS_STRETCH
-        with ticket:
+        try:
             return await self._transact(body, token, begun)
+        except trio.Cancelled:
+            self._admission.was_in_vain(ticket, self._owner(token))
+            raise
+        finally:
+            ticket.end()  # unlike a proposal, it stops when its caller leaves
 
     async def _transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:
         holder = Holder(self._latches, self._sender.proposer.new_id()) if begun is None else begun._holder

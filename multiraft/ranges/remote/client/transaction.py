@@ -37,8 +37,11 @@ async def transact(
     try:
         while True:
             async with hosts.transactions:
-                link = await _greeted(hosts, retry)
-                session = _kind_for(link)(hosts, link, retry, requests.Begin(raw, None, digest))
+                if (link := hosts.link()).hello is None and retry.may_be_direct and hosts.has_hinted_links():
+                    kind = _Session  # after a failover, only those without a hint wait for the new link
+                else:
+                    kind = _kind_for(link := await _greeted(hosts, retry))
+                session = kind(hosts, link, retry, requests.Begin(raw, None, digest))
                 try:
                     return await session.run(catalog, body)
                 except Failed as failure:
@@ -76,7 +79,7 @@ class _Session:
         self.result: Any = None
         self.stamp: requests.Stamp | None = None
         self.is_committing = self._has_sent = self.is_bound = False
-        self._began_at = time.monotonic()
+        self._began_at, self._is_ungreeted = time.monotonic(), link.hello is None
         self._last_end: requests.EndReply | None = None
         self.hosts, self._link, self._retry = hosts, link, retry
         self._begin, self._has_key = begin, begin.key is not None
@@ -108,7 +111,7 @@ class _Session:
         """
         if type(self) is _Session and (leader := self.hosts.hinted(key, self._retry)) is not None:
             self._move_to(leader)
-        elif self._link.is_retired or time.monotonic() >= self._began_at + QUIET_S:
+        elif self._link.is_retired or self._is_ungreeted or time.monotonic() >= self._began_at + QUIET_S:
             try:
                 await self.hosts.repeat(Ping(), retry := Retry(self.hosts))
                 link = await _greeted(self.hosts, retry)
