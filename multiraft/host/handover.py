@@ -51,6 +51,12 @@ async def transfer_all(host: HostState, farewell: Farewell) -> None:
     await _hand_over(host, partial(_heir, closes=farewell.closes))
 
 
+def has_lagging_target(group: Group) -> bool:
+    """Whether the voter that should lead next is running, but not yet able to."""
+    first = first_voter(group, without=group.member_id)
+    return first is not None and group.hears(first) and _heir(group, lambda _: False) != first
+
+
 async def give_way(
     host: HostState, lasts: Callable[[], object], unfit: Callable[[], Container[str]] = frozenset
 ) -> None:

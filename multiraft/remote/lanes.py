@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
+from math import inf
 from typing import Final, Generic, Protocol, TypeVar
 
 from multiraft.remote.messages import SlowDown
@@ -12,7 +13,7 @@ from multiraft.span_map import SpanMap
 
 WINDOW_MIN: Final = 4
 GROWTH: Final = 0.125
-"""What a reply adds to a window that is too small."""
+"""What a reply adds to a window that is too small, while callers give up. Otherwise it adds 1."""
 SLOW_S: Final = 3.0
 """How long a window outlasts the last `SlowDown`, and the last request that it has held back."""
 
@@ -35,6 +36,7 @@ class Lane(Generic[R]):
         self.patience = Patience()
         self.window: float | None = None
         self._crowded, self._until = SpanMap(False), 0.0
+        self._gave_up_at = -inf
 
     def limit(self, usual: int) -> int:
         if self.window is None or time.monotonic() > self._until:
@@ -48,10 +50,16 @@ class Lane(Generic[R]):
         is_oldest = self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now)
         return oldest if is_oldest else newest
 
+    def gave_up(self, request: R) -> None:
+        now = self._gave_up_at = time.monotonic()
+        self.patience.gave_up(now - request.queued_at, now)
+
     def answered(self) -> None:
         """While others wait. If the window lapsed now, the host would get them all at once."""
         if self.window is not None:
-            self.window, self._until = self.window + GROWTH, time.monotonic() + SLOW_S
+            now = time.monotonic()
+            self.window += GROWTH if now < self._gave_up_at + SLOW_S else 1
+            self._until = now + SLOW_S
 
     def slow_down(self, asked: SlowDown) -> None:
         self._crowded.update((start, end, True) for start, end in asked.spans)

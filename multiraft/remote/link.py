@@ -142,7 +142,7 @@ class Link:
         The host hears of an abandoned small write too. It stops retrying, but still answers.
         """
         if request.lane == CALLS and not request.is_done:
-            self._lanes[CALLS].patience.gave_up((now := time.monotonic()) - request.queued_at, now)
+            self._lanes[CALLS].gave_up(request)
         if request in (queue := self._lanes[request.lane].queue):
             del queue[request]
             self._finish(request, None)

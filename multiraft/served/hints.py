@@ -18,7 +18,7 @@ from multiraft.config import normalize_address
 from multiraft.errors import MultiraftError
 from multiraft.failover import is_numeric, split
 from multiraft.groups.later import Later
-from multiraft.host.handover import transfer_all
+from multiraft.host.handover import has_lagging_target, transfer_all
 from multiraft.remote.driver import Job
 from multiraft.remote.messages import Hint, Message
 from multiraft.types import GroupId
@@ -31,8 +31,10 @@ HOSTS_MAX: Final = 4096
 LOOK_S: Final = 0.5
 """A connection gets the same hint at most once in this time."""
 TOLD_MAX: Final = 4096
-SEND_ON_S, QUIET_S = 2.0, 0.1
-"""A stopping host gives its clients the first to move. They have moved after the second without a call."""
+SEND_ON_S: Final = 2.0
+"""How long a stopping host waits for its successors to catch up, and then for its clients to move."""
+QUIET_S: Final = 0.1
+"""They have moved after so long without a call."""
 EVERYTHING_HERE: Final = Hint(b"", None, None)
 
 Endpoint = tuple[str, int]
@@ -121,6 +123,9 @@ class Guide:
         if not self.looks or trio.current_time() > self._looked_at + 2 * LOOK_S:
             return
         scheduler, self._peers, self.sole = self.host._scheduler, None, SoleHost()
+        with trio.move_on_after(SEND_ON_S):  # else the host that was restarted last would get none
+            while any(map(has_lagging_target, scheduler.leading)):  # noqa: ASYNC110 - once in a host's life
+                await trio.sleep(QUIET_S)
         with trio.move_on_after(SEND_ON_S):
             seen = None
             while seen != (seen := (self.looks, sum(self.calls))) or scheduler.admission.running:
