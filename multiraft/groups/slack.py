@@ -12,6 +12,8 @@ REVIEW_S: Final = 1.5
 FACTOR_MAX: Final = 16.0
 GAIN: Final = 1.4
 """A higher factor has to raise the rate by so much."""
+QUICK_S: Final = 0.2
+"""Requests that take less need no slack."""
 HOLD_S: Final = 15.0
 """Between two trials of a higher factor, if the first did not pay."""
 
@@ -33,18 +35,17 @@ class Slack:
             self.factor, self._is_trial = 1.0, False
         self._hold_s = HOLD_S if callers_give_up else self._hold_s - passed_s
         if ended and self._passed_s >= max(REVIEW_S, 2 * latency_s):
-            self._review(
-                self._ended / self._passed_s, self._limited_s > 0.7 * self._passed_s, callers_give_up
-            )
+            self._review(latency_s, callers_give_up)
             self._passed_s = self._limited_s = self._ended = 0.0
 
-    def _review(self, rate: float, was_limited: bool, callers_give_up: bool) -> None:
+    def _review(self, latency_s: float, callers_give_up: bool) -> None:
+        rate, was_limited = self._ended / self._passed_s, self._limited_s > 0.7 * self._passed_s
         before, self._tried_at_rate = self._tried_at_rate, 0.0
         self._peak = max(rate, 0.9 * self._peak)
         if not was_limited:
-            change = 0.95
+            change = 0.5 if latency_s < QUICK_S else 0.95
         elif rate < self._peak / 3:
-            change, self._is_trial = 2.0, False
+            change, self._is_trial = 2.0, not callers_give_up
         elif callers_give_up:
             change = 0.9
         elif self._hold_s > 0:

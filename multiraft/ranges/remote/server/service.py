@@ -111,6 +111,10 @@ class Service(BaseService):
         """`_submit` for a get or the end of a transaction that this host coordinates."""
         name, attempt, step = request.name, request.attempt, request.step
         self._backend.tasks.check_open()
+        if isinstance(step, requests.CancelStep):
+            self.sessions.cancel(name)
+            waiter.resolve(None)
+            return True
         if isinstance(step, requests.EndStep):
             self._transactions.expect_end(name, attempt, owned)
             self._backend.tasks.start(_tell, self._transactions.step(name, attempt, step, owned), waiter)
