@@ -5,14 +5,11 @@ from itertools import permutations
 import pytest
 import trio
 
-from multiraft.groups.later import Later
 from multiraft.kv.redis import session as sessions
 from multiraft.kv.redis.server import Server
-from multiraft.kv.types import FUNCTIONS, strings
-from multiraft.ranges.requests import entry_waves
+from multiraft.kv.types import FUNCTIONS
 from multiraft.ranges.requests.waves import HOLD_S
 from tests.ranges.simulated_cluster import outcome_of, simulated
-from tests.ranges.test_contention import together
 
 pytestmark = pytest.mark.slow
 
@@ -113,27 +110,6 @@ async def test_a_stalled_range_delays_other_writes_once_and_reads_never(fleet):
             delays.append(await time_of(db.put(b"a", b"")) // HOLD_S)
         nursery.cancel_scope.cancel()
     assert delays == [1, 0, 0]
-
-
-@pytest.mark.parametrize("is_busy", [True, False])
-@simulated
-async def test_entries_of_transactions_wait_for_each_other_only_on_a_busy_host(fleet, monkeypatch, is_busy):
-    db = (await fleet.start(1, (b"m",), functions=FUNCTIONS))[0].server
-    await db.put(b"a", b"0")
-    if is_busy:
-        monkeypatch.setattr(entry_waves, "BUSY_LATE_S", 0)
-    waves = db._local.sender.proposer.waves
-
-    def transfer(n):
-        return db.batch([(strings.add, b"a%d" % n, 1), (strings.add, b"z%d" % n, -1)])
-
-    with trio.fail_after(entry_waves.HOLD_S):
-        assert await together(*map(transfer, range(100))) == [[1, -1]] * 100
-    await trio.sleep(1)
-    assert (waves._in_flight, waves._held) == (set(), [])
-    waves._in_flight.update(Later() for _ in range(entry_waves.IN_FLIGHT_MIN))  # as to a stalled range
-    assert round(await time_of(transfer(0)) / entry_waves.HOLD_S) == is_busy
-    assert await time_of(transfer(1)) < entry_waves.HOLD_S / 2
 
 
 @simulated

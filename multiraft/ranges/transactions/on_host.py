@@ -127,22 +127,23 @@ class HostTransaction(Transaction):
         return any(name not in (GET, VERSION) and not functions[name].takes_turns for name, *_ in calls)
 
     def _get_now(self, calls: Sequence[Call]) -> list[Any] | None:
-        """A single get of an item that does not expire and is not locked, from the local replica."""
+        """A single get of a key that has no expiry and no lock, from the local replica."""
         if not self._may_lag or len(calls) != 1 or calls[0][0] != GET:
             return None
         machine = self._sender.proposer.local_machine(key := calls[0][1])
-        if (
-            machine is None
-            or (head := machine.keys.head(key)) is None
-            or head.expires
-            or machine.keys.is_locked(key)
-        ):
+        if machine is None or machine.keys.is_locked(key):
+            return None
+        if (head := machine.keys.head(key)) is None:
+            with self._window.reading(()) as timing:
+                if machine.keys.last_expired > timing.time:  # it may have existed at the attempt's time
+                    return None
+        elif head.expires:
             return None
         machine.read.append(key)
         self._sender.reads.note((key,))
-        self._versions[Seen(key, head.version)] = None
+        self._versions[Seen(key, -1 - machine.keys.mark if head is None else head.version)] = None
         self._read_requests += 2  # so that it is validated even as the only read
-        return [head.value]
+        return [None if head is None else head.value]
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
