@@ -4,8 +4,8 @@ from libc.stdint cimport int64_t
 @cython.final
 cdef class Ticket:
     cdef public Admission _admission
-    cdef public int64_t _count, stretch
-    cdef public double _since, _among, _age_s, _aged_at
+    cdef public int64_t _count
+    cdef public double stretch, _since, _among, _age_s, _aged_at
     cdef public object _owner
 
     cpdef end(self, int64_t count=*)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from itertools import islice
-from math import inf, sqrt
+from math import inf
 from typing import Final, Protocol
 
 from multiraft.groups.slack import Slack
@@ -45,7 +45,7 @@ OVERLOAD_S: Final = 3.0
 SWEEP_S, SWEEP_PART = 0.05, 0.03
 """The least time between two searches for callers that have left, and the most of the time that they take."""
 SAMPLED_OWNERS: Final = 16
-STEPS_STRETCH: Final = 2
+STEPS_STRETCH: Final = 1.6
 """For a request with several steps. It needs more company for batches of the same size."""
 TOO_BUSY: Final = "the host was too busy to answer before the caller's deadline"
 GAVE_UP: Final = "its caller has given up"
@@ -84,7 +84,7 @@ class Ticket:
 
     def __init__(self, admission: Admission, owner: GroupId | None) -> None:
         self._admission, self._owner, self._since = admission, owner, admission._now
-        self._count, self.stretch, self._age_s, self._aged_at = 0, 1, 0.0, -inf
+        self._count, self.stretch, self._age_s, self._aged_at = 0, 1.0, 0.0, -inf
         self._among = min(admission.limit, admission.running + admission.waiting + 1)
         """About how many are in progress with them."""
 
@@ -336,7 +336,7 @@ class Admission:
 
     def _finishes(self) -> float:
         """How many requests end within the target."""
-        return self._rate * self._target_s() * sqrt(self._stretch)
+        return self._rate * self._target_s() * self._stretch
 
     def _adjust(self, passed_s: float) -> None:
         ended, self._ended = self._ended, 0

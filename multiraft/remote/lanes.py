@@ -44,11 +44,28 @@ class Lane(Generic[R]):
             return usual
         return min(usual, int(self.window))
 
-    def next(self) -> R:
-        """Of more than can be sent."""
-        oldest, newest, now = next(iter(self.queue)), next(reversed(self.queue)), time.monotonic()
-        is_oldest = self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now)
-        return oldest if is_oldest else newest
+    def due(self, usual: int) -> list[R]:
+        """The queued requests to send now, in order. There must be some."""
+        room = self.limit(usual) - self.count
+        if self.window is None and len(self.queue) <= room:
+            return [*self.queue]
+        return self._choose(min(room, len(self.queue)))
+
+    def _choose(self, count: int) -> list[R]:
+        now, first, last = time.monotonic(), list[R](), list[R]()
+        older, newer = iter(self.queue), reversed(self.queue)
+        oldest, newest = next(older), next(newer)
+        is_choosy = self.window is not None and self.count > 0 and now < self._gave_up_at + SLOW_S
+        for _ in range(count):
+            if self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now):
+                first.append(oldest)
+                oldest = next(older, oldest)
+            elif is_choosy and self.patience.is_hopeless(now - newest.queued_at, now):
+                break  # the host could not tell that it has waited here
+            else:
+                last.append(newest)
+                newest = next(newer, newest)
+        return first + last[::-1]  # the host takes the last to arrive for the newest
 
     def gave_up(self, request: R) -> None:
         now = self._gave_up_at = time.monotonic()

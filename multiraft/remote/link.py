@@ -177,9 +177,9 @@ class Link:
             self._withdraw()
         if self.hello is not None:
             for lane, usual in zip(self._lanes, MULTIPLEXED_MAX if self.frames else POSTS_MAX, strict=True):
-                limit = usual if lane.window is None else lane.limit(usual)
-                while lane.queue and lane.count < limit and lane.size < LANE_BYTES:
-                    request = lane.next() if lane.count + len(lane.queue) > limit else next(iter(lane.queue))
+                for request in lane.due(usual) if lane.queue and lane.size < LANE_BYTES else ():
+                    if lane.size >= LANE_BYTES or request not in lane.queue:
+                        break
                     self._send(request)
                     del lane.queue[request]  # last, so that `close` finds it after an interrupt
         if self.frames is not None:
@@ -201,6 +201,7 @@ class Link:
             if self._remote.path == wire.CLUSTER_PATH:
                 error = ProposalTooLarge(size, (self.hello or {})["proposal_bytes"])
             self._finish(request, self.error_for(error))
+            self._flush_soon()  # another one can have its place
             return
         request.id = self._last_id = self._last_id + 1
         self._sent[request.id] = request
