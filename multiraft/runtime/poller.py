@@ -25,9 +25,9 @@ from multiraft.runtime import system
 
 SLEEP_S_MAX: Final = 3600.0
 """In one piece: the system takes no endless time."""
-TASKS_PART: Final = 0.5
-"""After a turn, tasks that can run have this part of its time before the next one. A handshake or a probe
-needs dozens of trio's turns, and would otherwise wait for a busy host's steps in each."""
+LONG_TURN_S, TASKS_PART = 0.005, 0.5
+"""After a long turn, tasks that can run have this part of its time before the next one. A handshake or a
+probe needs dozens of trio's turns, and would otherwise wait for a busy host's steps in each."""
 
 _CURRENT: Final = trio.lowlevel.RunVar["Poller | None"]("multiraft poller")
 
@@ -186,7 +186,8 @@ class Poller:
         for each in due:  # it grows meanwhile
             each.make_step()
         self.due, now = None, time.perf_counter()
-        self.yields_until = now + TASKS_PART * (now - began)
+        if now - began >= LONG_TURN_S:
+            self.yields_until = now + TASKS_PART * (now - began)
 
 
 class PollingClock(trio.abc.Clock, trio.abc.Instrument):

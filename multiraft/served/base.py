@@ -25,6 +25,8 @@ from multiraft.values import dumps
 STARTING_S: Final = 0.5
 SLOW_DOWN_S: Final = 0.1
 """Between two requests to slow down."""
+AT_HOST: Final = 1.1
+"""Clients are asked to leave this multiple of the limit at the host."""
 SPANS_MAX: Final = 16
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
@@ -82,7 +84,7 @@ class BaseService(ABC):
         if now < self._slow_down_at + SLOW_DOWN_S / 2:
             return self._slow_down
         self._slow_down_at, self._slow_down = now, None
-        factor = 1.5 * admission.limit / (admission.running + admission.waiting + 1)
+        factor = AT_HOST * admission.limit / (admission.running + admission.waiting + 1)
         if factor < 1 and admission.overload()[0] is not None and admission.may_wait_in_vain():
             spans: list[tuple[bytes, bytes | None]] = [(b"", None)]
             if len(admission.lines) <= SPANS_MAX:

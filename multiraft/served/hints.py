@@ -171,7 +171,7 @@ class Guided:
         self._looks = -1
 
     def after(self, request: Message) -> Hint | None:
-        """The hint to send with a request's reply. By then, a host that forwarded it knows the leader."""
+        """The hint for a request. A host without a replica knows the leader once it has forwarded one."""
         guide, router = self._guide, self._router
         if (key := request.routing_key()) is None:
             return None
