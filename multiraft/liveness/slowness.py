@@ -237,13 +237,13 @@ class Slowness:
             self._round = list(host.leading)
 
     def _is_needed(self, reason: str) -> bool:
-        """Whether the hold does more harm than a first relapse would, because a peer is short of CPU.
+        """Whether the hold does more harm than a first relapse would, because most peers are short of CPU.
 
         A follower syncs as much as a leader, so its disk has shown that it is well. Its CPU has not.
         """
         is_well = reason.startswith(SLOW_DISK) and self._sync.latest < self._still_slow_s / 2
-        is_missed = any(each.late_s >= BUSY_LATE_S for each, _ in self._heard.values())
-        return is_well and is_missed and self._hold.failures == 1
+        busy = sum(each.late_s >= BUSY_LATE_S for each, _ in self._heard.values())
+        return is_well and 2 * busy > len(self._heard) and self._hold.failures == 1
 
     def _transfer(self, group: Group, now: float) -> None:
         raft = group.raft

@@ -43,6 +43,14 @@ class Stage:
     async def place(self, key, *hosts):
         await self.fleet.place(self.hosts[0].node.router.table.find(key).id, *hosts)
 
+    async def replicate(self):
+        """Every host gets every range, and still leads its own."""
+        for key, host in zip(KEYS, self.hosts, strict=True):
+            await self.place(key, *self.hosts)
+            group = host.node.host.group(host.node.router.table.find(key).id)
+            await hand_over(group, group.member_id)
+        await self.hosts[0].node.configure(copies=3)
+
     async def learn(self, keys=KEYS):
         for _ in range(3):
             for key in keys:
@@ -313,19 +321,60 @@ async def test_direct_writes_do_not_make_a_leader_the_only_writer(fleet, monkeyp
         assert bool(router.take_written()) is counts
 
 
+async def load(db):
+    while True:
+        for key in KEYS:
+            await db.get(key)
+
+
+@simulated
+async def test_hints_work_during_a_failover_and_after_it(fleet, monkeypatch):
+    await (stage := Stage()).start(fleet, monkeypatch)
+    db = stage.db = stage.network.connect(stage.hosts)
+    await stage.learn()
+    stage.network.held[stage.hosts[1]] = []
+    db.links.link().failed()
+    with trio.fail_after(0.5):
+        assert await stage.servers(db.transact(increment, b"q")) == [2]
+    fleet.world.after(0.5, lambda: stage.network.release(stage.hosts[1]))
+    assert await stage.servers(db.transact(increment, b"a")) == [1]
+    assert await stage.servers(db.get(b"q")) == [2]
+    direct = db.links.remote.direct_requests
+    assert await stage.servers(db.get(b"h")) == [1]
+    assert db.links.remote.direct_requests == direct
+
+
+@simulated
+async def test_a_stopping_host_sends_its_clients_to_the_new_leaders(fleet, monkeypatch):
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    await stage.replicate()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(load, db)
+        await trio.sleep(2.5)
+        with trio.fail_after(1):
+            await stage.network.service(stage.hosts[0]).guide.send_on()
+        assert not stage.hosts[0].scheduler.leading
+        assert await stage.servers(stage.learn()) == [1, 2]
+        nursery.cancel_scope.cancel()
+
+
+@simulated
+async def test_a_throttled_host_keeps_no_client(fleet, monkeypatch):
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    await stage.replicate()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(load, db)
+        for _ in range(30):
+            stage.hosts[0].scheduler.slowness.woken(0.03)
+            await trio.sleep(0.1)
+        assert await stage.servers(stage.learn()) == [0, 1, 2]
+        nursery.cancel_scope.cancel()
+
+
 @simulated
 async def test_a_host_with_every_range_keeps_the_only_busy_client(fleet, monkeypatch):
-    async def load(db):
-        while True:
-            for key in KEYS:
-                await db.get(key)
-
     db = await (stage := Stage()).start(fleet, monkeypatch)
-    for key, host in zip(KEYS, stage.hosts, strict=True):
-        await stage.place(key, *stage.hosts)
-        group = host.node.host.group(host.node.router.table.find(key).id)
-        await hand_over(group, group.member_id)
-    await stage.hosts[0].node.configure(copies=3)
+    await stage.replicate()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load, db)
         await trio.sleep(2.5)

@@ -9,8 +9,10 @@ from multiraft import HostClosed, OutcomeUnknown, ProposalDropped
 from multiraft.admin import metrics
 from multiraft.admin.health import host_health
 from multiraft.cli.status import verdict_line
+from multiraft.groups.slack import Slack
 from multiraft.remote.lanes import Lane
-from multiraft.remote.messages import SlowDown
+from multiraft.remote.link import CALLS, Request
+from multiraft.remote.messages import Ping, SlowDown
 from multiraft.scheduler import scheduler
 from tests.clients.network import Network
 from tests.groups.passes import Passes
@@ -112,7 +114,7 @@ async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     service, backlog = await open_service(fleet, monkeypatch, way), []
     async with service.client.lock(b"a lock", ttl=6):
         ended_at = await service.client.transact(body)
-        assert trio.current_time() - ended_at < (2.5 if way == "connected call" else 1.5)
+        assert trio.current_time() - ended_at < 1.5
         assert sum(each.outcome is None for each in backlog) > 4 * CAPACITY, "other requests do wait"
         seen = await service.client.watch(b"a lock")
         assert await outcomes(backlog) == {"done": len(backlog)}
@@ -147,7 +149,7 @@ async def test_latency_that_fewer_requests_would_not_lower_is_not_throttled(flee
         fleet.latency_s = 0.15
     calls = await service.offer(2, 5, timeout_s=60)
     assert await outcomes(calls) == {"done": len(calls)}
-    assert max(each.took_s for each in calls) < (3 if (way, cause) == ("machine", "blocking call") else 2)
+    assert max(each.took_s for each in calls) < (2.2 if (way, cause) == ("machine", "blocking call") else 2)
 
 
 @simulated
@@ -254,9 +256,55 @@ def test_a_window_shrinks_on_request_grows_with_replies_and_lapses(monkeypatch):
         lane.answered()
     assert lane.limit(1000) > small
     lane.slow_down(SlowDown(0.0, []))
-    assert lane.limit(1000) > 0
+    for _ in range(10):  # it lasts while it holds requests back
+        clock.time += 1
+        assert 0 < lane.limit(1000) < 100
+        lane.answered()
     clock.time += 60
     assert (lane.limit(1000), lane.spares(b"b")) == (1000, True)
+
+
+def test_a_slowed_client_sends_fresh_calls_in_order_and_old_ones_once_they_prove_patient(monkeypatch):
+    def request(waited_s):
+        made = Request(Ping(), CALLS, 5)
+        made.queued_at = clock.time - waited_s
+        return made
+
+    clock, lane = Passes(), Lane()
+    monkeypatch.setattr("multiraft.remote.lanes.time", SimpleNamespace(monotonic=clock.now))
+    lane.count = 10
+    lane.slow_down(SlowDown(1.0, []))
+    lane.gave_up(request(1.0))
+    lane.queue.update(dict.fromkeys(queued := [*map(request, (0.9, 0.6, 0.2, 0.1))]))
+    assert lane.due(1000) == queued[2:]
+    clock.time += 2
+    assert {*lane.due(1000)} == {*queued}
+
+
+@pytest.mark.parametrize("callers_give_up", [False, True])
+def test_slack_for_a_backlog_does_not_outlast_it(callers_give_up):
+    slack = Slack()
+    for ended in (1000, 100, 100):
+        slack.observe(2, ended, 0.5, is_limited=True, callers_give_up=False)
+    assert slack.factor == 8
+    for _ in range(1 if callers_give_up else 3):
+        slack.observe(2, 1000, 0.1, is_limited=callers_give_up, callers_give_up=callers_give_up)
+    assert slack.factor == 1
+
+
+@pytest.mark.parametrize("way", ["transact", "connected transact"])
+@simulated
+async def test_a_cancelled_transaction_frees_its_place(fleet, monkeypatch, way):
+    async def body(tx):
+        await tx.get(BUSY)
+        assert service.admission.running == 1
+        await trio.sleep_forever()
+
+    service = await open_service(fleet, monkeypatch, way)
+    with trio.move_on_after(0.3):
+        await service.client.transact(body)
+    await trio.sleep(0.1)
+    assert not service.admission.running
 
 
 @pytest.mark.parametrize(

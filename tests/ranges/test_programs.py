@@ -313,8 +313,9 @@ async def test_programs_get_the_answers_of_the_sequential_model(fleet, monkeypat
 
 
 @pytest.mark.parametrize("boundaries", [[], [b"b"]])
+@pytest.mark.parametrize("has_replicas", [False, True])
 @simulated
-async def test_a_key_that_came_and_expired_is_not_missing_at_an_earlier_time(fleet, boundaries):
+async def test_a_key_that_came_and_expired_is_not_missing_at_an_earlier_time(fleet, boundaries, has_replicas):
     async def body(tx):
         assert await tx.get(b"a") is None
         now_ms = await tx.preview(clock, b"c")
@@ -325,8 +326,22 @@ async def test_a_key_that_came_and_expired_is_not_missing_at_an_earlier_time(fle
         return now_ms
 
     db, expiries = (await fleet.start(1, boundaries, functions=[*FUNCTIONS.values()]))[0].server, []
-    db._local.sender.proposer.local_machine = lambda _: None  # as on a host without replicas
+    if not has_replicas:
+        db._local.sender.proposer.local_machine = lambda _: None
     assert await db.transact(body) >= expiries[0]
+
+
+@simulated
+async def test_nor_is_one_that_was_swept_before_it_is_read(fleet):
+    async def body(tx):
+        now_ms = await tx.preview(clock, b"c")
+        await trio.sleep(3)
+        assert await tx.get(b"a") is None
+        return now_ms
+
+    db = (await fleet.start(1, [], functions=[*FUNCTIONS.values()]))[0].server
+    expiry = await db.call(lease, b"a", b"1", 200)
+    assert await db.transact(body) >= expiry
 
 
 @simulated

@@ -10,6 +10,7 @@ from multiraft.kv.redis.server import Server
 from multiraft.kv.types import FUNCTIONS
 from multiraft.ranges.requests.waves import HOLD_S
 from tests.ranges.simulated_cluster import outcome_of, simulated
+from tests.ranges.test_contention import together
 
 pytestmark = pytest.mark.slow
 
@@ -124,3 +125,24 @@ async def test_a_read_of_two_ranges_takes_one_round_trip_and_is_never_behind(fle
         for value in (b"1", b"2", None):
             await (writer.put(b"z", value) if value else writer.delete(b"z"))
             assert await reader.get_many([b"a", b"z"]) == [None, value]
+
+
+@simulated
+async def test_a_transaction_reads_a_missing_key_locally_and_its_result_is_never_behind(fleet):
+    async def insert(tx, key):
+        times.append(await time_of(tx.get(key)))
+        if is_new := await tx.get(key) is None:
+            tx.put(key, b"1")
+        return is_new
+
+    hosts = await fleet.start(3, (), functions=FUNCTIONS)
+    await fleet.place(1, *hosts)
+    fleet.latency_s, fleet.jitter_s = TRIP_S / 2, 0.0
+    for number, (writer, reader) in enumerate(permutations([each.server for each in hosts], 2)):
+        key, times = b"%d" % number, []
+        assert await writer.transact(insert, key)
+        assert times[0] < TRIP_S / 10
+        found = await together(
+            reader.transact(lambda tx, key: tx.get(key), key), reader.transact(insert, key)
+        )
+        assert found == [b"1", False]

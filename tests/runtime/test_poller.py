@@ -211,6 +211,21 @@ def test_a_file_that_can_always_be_read_keeps_no_task_waiting(readable: socket.s
     trio.run(main, clock=PollingClock())
 
 
+def test_a_task_has_many_turns_between_long_steps(readable, monkeypatch):
+    steps = []
+    monkeypatch.setattr(time, "perf_counter", lambda: 0.1 * len(steps))
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Standby(lambda: steps.append(None)).read, readable.fileno())
+            for _ in range(50):
+                await trio.lowlevel.checkpoint()
+            assert len(steps) == 1
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=PollingClock())
+
+
 async def keep_trio_busy() -> None:
     while True:
         await trio.lowlevel.checkpoint()

@@ -22,7 +22,7 @@ class Load(Stage):
         super().__init__(hosts=hosts, groups=2 * hosts, **changes)
         self.until(self.at_rest)
         self.until(lambda: self.leading() == [2] * hosts)
-        self.stuttering, self.turn = [], 0
+        self.stuttering, self.stutter_s, self.turn = [], 0.3, 0
         self.world.after(0.0, self._write)
 
     def _write(self):
@@ -32,7 +32,7 @@ class Load(Stage):
             if host.serves and self.leads(host, group):
                 self.cluster.clients.propose(host, group)
         for host in self.stuttering:
-            host.pause(0.3)
+            host.pause(self.stutter_s)
         self.world.after(0.4, self._write)
 
     def set_syncs(self, seconds, *hosts):
@@ -92,6 +92,26 @@ def test_a_host_that_relapses_waits_twice_as_long():
     stage.set_syncs(0.001, stage.hosts[0])
     stage.stays(55)
     stage.until(lambda: stage.leading() == [2, 2, 2], 30)
+
+
+def test_busy_peers_get_a_recovered_host_back_at_once_but_not_after_a_relapse():
+    stage = Load()
+    stage.stuttering, stage.stutter_s = stage.hosts[1:], 0.15
+    for is_relapse in (False, True):
+        stage.set_syncs(0.5, stage.hosts[0])
+        stage.until(lambda: stage.leading() == [0, 3, 3], 15)
+        stage.stays(5)
+        stage.set_syncs(0.001, stage.hosts[0])
+        if not is_relapse:
+            stage.until(lambda: stage.leading() == [2, 2, 2], 4)
+    stage.stays(30)
+
+
+def test_a_backlog_is_no_slow_cpu_where_all_hosts_are_throttled():
+    own, peer = slowness.Reading(0.001, 0.15, 0.25, 12), slowness.Reading(0.001, 0.01, 0.24, 12)
+    assert not slowness.is_faster(peer, own)
+    assert not slowness.is_faster(peer._replace(late_s=0.001, cpu=0.15), own)
+    assert slowness.is_faster(peer._replace(cpu=0.9), own)
 
 
 @pytest.mark.parametrize(("hosts", "slow"), [(3, 3), (3, 2), (5, 3)])
