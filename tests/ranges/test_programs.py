@@ -340,6 +340,7 @@ async def test_nor_is_one_that_was_swept_before_it_is_read(fleet):
         return now_ms
 
     db = (await fleet.start(1, [], functions=[*FUNCTIONS.values()]))[0].server
+    await db.put(b"c", b"1")
     expiry = await db.call(lease, b"a", b"1", 200)
     assert await db.transact(body) >= expiry
 
