@@ -38,6 +38,9 @@ class Lane(Generic[R]):
         self._crowded, self._until = SpanMap(False), 0.0
         self._gave_up_at = -inf
 
+    def is_slowed(self) -> bool:
+        return self.window is not None and time.monotonic() <= self._until
+
     def limit(self, usual: int) -> int:
         if self.window is None or time.monotonic() > self._until:
             self.window, self._crowded = None, SpanMap(False)

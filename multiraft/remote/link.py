@@ -298,6 +298,9 @@ class Link:
         self._now += attempt_s / TICKS
         if self._has_served:
             self._has_served = False
+            if self._lanes[CALLS].is_slowed():  # time in a queue that moves is backpressure, not a failure
+                for request in self._sent.values():
+                    request.sent_at += attempt_s / TICKS
             self._extend_deadlines()
         for request in [each for each in self._sent.values() if each.deadline < self._now]:
             if request.id in self._sent:

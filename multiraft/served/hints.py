@@ -127,9 +127,12 @@ class Guide:
             while any(map(has_lagging_target, scheduler.leading)):  # noqa: ASYNC110 - once in a host's life
                 await trio.sleep(QUIET_S)
         with trio.move_on_after(SEND_ON_S):
-            seen = None
-            while seen != (seen := (self.looks, sum(self.calls))) or scheduler.admission.running:
-                await transfer_all(scheduler, self.host._calls.farewell)
+            seen, led = None, len(scheduler.leading)
+            await transfer_all(scheduler, self.host._calls.farewell)
+            if 0 < led <= len(scheduler.leading):  # it is alone, or the others stop too
+                return
+            while seen != (self.looks, sum(self.calls)) or scheduler.admission.running:
+                seen = self.looks, sum(self.calls)
                 await trio.sleep(QUIET_S)
 
     def address_of(self, leader: str | None, *, is_near: bool) -> str | None:

@@ -33,6 +33,14 @@ async def test_callers_without_a_deadline_get_no_error(fleet, monkeypatch, way):
     assert not service.admission.running
 
 
+@simulated
+async def test_nor_does_a_queue_that_is_longer_than_the_clients_timeout(fleet, monkeypatch):
+    service = await open_service(fleet, monkeypatch, "connected machine", timeout_s=8, cost_s=0.025)
+    calls = await service.backlog(10)
+    assert await outcomes(calls) == {"done": len(calls)}
+    assert max(each.took_s for each in calls) > 20
+
+
 @pytest.mark.parametrize("way", WAYS)
 @simulated
 async def test_a_surge_starves_neither_a_patient_caller_nor_another_range(fleet, monkeypatch, way):

@@ -1,5 +1,7 @@
 """Ranges share the event loop and the threads for functions, and a slow call costs the others little."""
 
+import subprocess
+import sys
 import threading
 import time
 from collections import Counter
@@ -104,6 +106,38 @@ async def test_lone_short_pauses_leave_a_function_on_the_event_loop(clock, secon
             own.call(work, Item(b"k"), [seconds])
             clock[0] += gap_s
     assert own.usage["work"].calls == 1 + runs
+
+
+PAUSED = """
+import subprocess, sys, trio
+from multiraft.ranges import Item, function
+from multiraft.ranges.machine.runner import Runner
+
+@function("work", timeout_s=60)
+def work(_, script):
+    if script:
+        subprocess.run(script, shell=True)
+
+async def main():
+    own = Runner()
+    own.start(0.5)
+    while not (own._paces and own._paces["work"].is_quick):
+        own.in_worker(lambda worker: worker.call(work, Item(b"k"), [""]))
+    own.call(work, Item(b"k"), [sys.argv[1]])
+    print(own._paces["work"].is_quick)
+
+trio.run(main)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.timing
+@pytest.mark.parametrize(
+    ("script", "is_quick"), [("kill -STOP $PPID; sleep 2.1; kill -CONT $PPID", True), ("sleep 6", False)]
+)
+def test_a_pause_of_the_process_is_not_held_against_a_function(script, is_quick):
+    assert subprocess.check_output([sys.executable, "-c", PAUSED, script], text=True) == f"{is_quick}\n"
 
 
 async def test_first_runs_of_two_functions_do_not_see_their_cache_half_filled(monkeypatch):

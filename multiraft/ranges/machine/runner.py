@@ -190,6 +190,8 @@ class Runner:
             return held.pop_all()
 
     def _note_run(self, function: AnyFunction, pace: Pace, took_s: float) -> None:
+        if pace.is_quick and self._watchdog is not None:
+            took_s -= self._watchdog.suspended_s()
         if took_s < self._quick_s:
             pace.ran_quickly(perf_counter())
         else:

@@ -12,6 +12,7 @@ import ctypes
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from time import monotonic, process_time
 from typing import Any, Final
 
 from multiraft.ranges.machine import safe_points
@@ -52,6 +53,14 @@ class Watchdog:
         self._overdue = 0
         """The number of the last call that reached its limit."""
         self._armed = self._firing = False
+        self._ticked = monotonic(), process_time(), 0, 0.0
+        """At the last tick: both clocks, the call's number, and its `suspended_s`."""
+
+    def suspended_s(self) -> float:
+        """For how long the process did not run during the last call: it missed ticks, and used no CPU."""
+        at, cpu_s, number, before_s = self._ticked
+        missed_s = monotonic() - at - (process_time() - cpu_s) - self._tick_s
+        return max(0.0, missed_s) + (before_s if number == self._number else 0.0)
 
     def run(self, job: Callable[..., Any], item: Item, arguments: Sequence[Any], timeout_s: float) -> Any:
         """Return `job(item, *arguments)`. Raises: Interrupted, also if the job has caught that."""
@@ -102,6 +111,7 @@ class Watchdog:
     def _start(self) -> None:
         with self._lock:
             if self._thread is None:
+                self._ticked = monotonic(), process_time(), 0, 0.0
                 thread = threading.Thread(target=self._watch, name="multiraft-watchdog", daemon=True)
                 thread.start()
                 self._thread = thread
@@ -109,6 +119,7 @@ class Watchdog:
     def _watch(self) -> None:
         number, ticks, fired, locking, imports = self._number, 0, 0, 0, safe_points.Imports()
         while not self._closed.wait(self._tick_s):
+            self._ticked = monotonic(), process_time(), self._number, self.suspended_s()
             if number != self._number:
                 number, ticks, fired, locking, imports = self._number, 0, 0, 0, safe_points.Imports()
             ticks += 1
