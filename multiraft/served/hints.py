@@ -120,7 +120,8 @@ class Guide:
 
         If it refused them first, they would all wait for a connection to one other host, and then flood it.
         """
-        if not self.looks or trio.current_time() > self._looked_at + 2 * LOOK_S:
+        has_clients = self.looks and trio.current_time() <= self._looked_at + 2 * LOOK_S
+        if not (has_clients and self.host.config.forward_proposals):  # without that, only a leader serves
             return
         scheduler, self._peers, self.sole = self.host._scheduler, None, SoleHost()
         with trio.move_on_after(SEND_ON_S):  # else the host that was restarted last would get none
