@@ -42,10 +42,9 @@ class Lane(Generic[R]):
         return self.window is not None and time.monotonic() <= self._until
 
     def limit(self, usual: int) -> int:
-        if self.window is None or time.monotonic() > self._until:
+        if self.window is not None and not self.is_slowed():
             self.window, self._crowded = None, SpanMap(False)
-            return usual
-        return min(usual, int(self.window))
+        return usual if self.window is None else min(usual, int(self.window))
 
     def due(self, usual: int) -> list[R]:
         """The queued requests to send now, in order. There must be some."""

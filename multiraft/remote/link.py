@@ -130,7 +130,8 @@ class Link:
             self._finish(request, Failed(self.host, self.closed.error))
         else:
             calls = self._lanes[CALLS]
-            if calls.window and request.lane == CALLS and calls.spares(request.message.routing_key()):
+            is_slowed = calls.window and calls.is_slowed()
+            if is_slowed and request.lane == CALLS and calls.spares(request.message.routing_key()):
                 request.lane = READS
             self._lanes[request.lane].queue[request] = None
             request.queued_at = time.monotonic()
@@ -300,7 +301,8 @@ class Link:
             self._has_served = False
             if self._lanes[CALLS].is_slowed():  # time in a queue that moves is backpressure, not a failure
                 for request in self._sent.values():
-                    request.sent_at += attempt_s / TICKS
+                    if request.lane == CALLS:
+                        request.sent_at += attempt_s / TICKS
             self._extend_deadlines()
         for request in [each for each in self._sent.values() if each.deadline < self._now]:
             if request.id in self._sent:

@@ -359,6 +359,17 @@ async def test_a_stopping_host_sends_its_clients_to_the_new_leaders(fleet, monke
 
 
 @simulated
+async def test_one_that_forwards_no_proposals_keeps_its_leaders_while_it_serves(fleet, monkeypatch):
+    await (stage := Stage()).start(fleet, monkeypatch)
+    await stage.replicate()
+    await stage.learn()
+    guide, leading = stage.network.service(stage.hosts[0]).guide, {*stage.hosts[0].scheduler.leading}
+    object.__setattr__(guide.host.config, "forward_proposals", False)
+    await guide.send_on()
+    assert {*stage.hosts[0].scheduler.leading} == leading != set()
+
+
+@simulated
 async def test_a_throttled_host_keeps_no_client(fleet, monkeypatch):
     db = await (stage := Stage()).start(fleet, monkeypatch)
     await stage.replicate()
