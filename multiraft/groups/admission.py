@@ -33,6 +33,8 @@ BUSY_PART, BUSY_S = 0.6, 0.15
 """The host is busy if it was for this part of about so long."""
 RATE_S, HEADROOM = 0.7, 1.75
 """The limit is at most this multiple of what ends within the target, at the rate of about so long."""
+FALL_S: Final = 2.0
+"""While no caller gives up, it takes about so long to fall to that."""
 LAPSE_S: Final = 2.0
 """A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
 IDLE_S: Final = 5.0
@@ -351,10 +353,12 @@ class Admission:
         )
         if self.limit == NO_LIMIT:
             return
+        # The rate lags: a host that has just got its leaders has none yet, and a short stall lowers it.
+        kept = 0.0 if callers_give_up else self.limit / (1 + passed_s / FALL_S)
         if ended:
             self._follow_latency(ended, is_busy=is_busy, callers_give_up=callers_give_up)
         if is_busy:
-            self.limit = min(self.limit, 2 * LIMIT_MIN + HEADROOM * self._finishes())
+            self.limit = min(self.limit, max(kept, 2 * LIMIT_MIN + HEADROOM * self._finishes()))
 
     def _follow_latency(self, ended: int, *, is_busy: bool, callers_give_up: bool) -> None:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""
