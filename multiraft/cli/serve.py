@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import threading
@@ -222,7 +221,6 @@ async def _serve(
     from multiraft.kv.machines import open_machines
     from multiraft.kv.serve import serve_kv, until_stopped
 
-    gc.freeze()  # modules are most of the heap and never garbage, so full collections need not visit them
     try:
         if wanted.machines is not None:
             opening = open_machines(wanted, code, shared_http, shares_late, siblings, restore)

@@ -12,24 +12,22 @@ them about once a second under load, which halved the throughput of a thousand g
 through young ones alone took a quarter of its time, as a thousand of them are made for a few
 writes, most of which are freed without any help a moment later. One that is looked at costs nearly
 a microsecond, since all it refers to is cold. So that is rare, and between passes: see `Young`.
-That keeps Python from ever starting a full collection, so `FullCollector` schedules those. With many groups
-it freezes what has survived one, so that the next pause does not depend on their number. Garbage among
-the frozen objects is found in short steps, by `Sweeper`.
+That keeps Python from starting a full collection, so `OldObjects` schedules those.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
-import threading
 from collections import deque
 from collections.abc import Iterator, Sized
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from time import perf_counter, thread_time
 from typing import Final
 
 from multiraft.environment import Heap
-from multiraft.runtime.frozen import Search, count_unfrozen, tracking, unfreeze_owned
+from multiraft.runtime.frozen import count_unfrozen, tracking, unfreeze_owned
+from multiraft.runtime.system import resident_bytes
 
 SWITCH_INTERVAL_S: Final = 0.0005
 GC_THRESHOLDS: Final = (50_000, 10, 20)
@@ -49,38 +47,27 @@ nothing counts that: a look after a minute would stop it for 50 ms."""
 MIDDLE_S: Final = 4.0
 """The same for objects that have survived a look."""
 
-FULL_COST_FACTOR: Final = 4.0
-"""The interval between full collections is this factor times their cost, divided by the heap's growth.
-A heap that has grown by 4% spends 1% of its time on them."""
-FULL_GROWTH_MIN: Final = 0.005
-"""Assumed for a heap that has not grown: a few dead objects can hold large buffers."""
-LONG_PAUSE_S: Final = 0.2
-LONG_PAUSE_GROWTH: Final = 0.25
-"""A collection longer than `LONG_PAUSE_S` delays heartbeats. It waits for this growth, as CPython's do."""
-
+UNFROZEN_OBJECTS: Final = 10_000
+"""Survivors of a collection above this number are frozen. Visiting so many takes a few milliseconds."""
 FREEZE_GROUPS: Final = 1000
-"""A process with fewer groups freezes nothing."""
-UNFROZEN_OBJECTS: Final = 30_000
-"""Survivors of a collection above this number are frozen. Visiting so many takes about 20 ms."""
-CHURN_OBJECTS: Final = 1000
-CHURN_S: Final = 60.0
-CHURN_FACTOR: Final = 2
-"""So much garbage means that connections come and go. They should not be frozen, so for `CHURN_S` this
-multiple of `UNFROZEN_OBJECTS` stays unfrozen."""
+"""So many new groups are frozen without a collection."""
+OWN_FROZEN_OBJECTS: Final = 1000
+"""With more frozen objects, the program has called `gc.freeze`. Python 3.12 starts with a few hundred."""
+
+FACTOR_MIN, FACTOR_FIRST, FACTOR_MAX = 100, 800, 6400
+"""The interval between full collections of a heap that has not grown, as a multiple of their cost."""
+GROWTH: Final = 0.25
+"""More growth shortens the interval."""
+FRUITFUL_PART: Final = 0.05
+"""After a full collection that frees less of the heap, the interval doubles."""
+LONG_PAUSE_S: Final = 0.3
+"""A longer collection delays heartbeats, so time alone does not justify it."""
+BLOCK_S: Final = 1.5e-7
+"""The cost of a full collection for each memory block, until it is measured."""
 GROUP_BLOCKS: Final = 60
 """About how many memory blocks a group has."""
-THAW_FACTOR: Final = 2.0
-"""All frozen objects are collected at once when the heap has outgrown its groups by this."""
-
-SWEEP_S_MIN: Final = 10.0
-SWEEP_FACTOR_MIN, SWEEP_FACTOR_MAX = 50, 400
-"""The interval between searches for frozen garbage, as a multiple of their cost. It doubles while they find
-nothing, and is short again once groups have left or more objects were frozen."""
-STEP_SHARE: Final = 0.1
-STEP_S_MIN, STEP_S_MAX = 0.002, 0.005
-"""Freeing frozen garbage gets this share of the time, in steps of this length."""
-SWEPT_BLOCKS_MAX: Final = 600_000
-"""One step of a search lists all objects, so a larger heap is not searched."""
+STEP_S, STEP_PAUSE_S = 0.003, 0.03
+"""Removed groups are freed in steps of the first length, with pauses of the second."""
 
 _open = 0
 _before: tuple[float, tuple[int, int, int]] = (0.0, (0, 0, 0))
@@ -99,6 +86,7 @@ def tuned() -> Iterator[None]:
             sys.setswitchinterval(SWITCH_INTERVAL_S)
         if _before[1][0]:
             gc.set_threshold(*map(max, _before[1], GC_THRESHOLDS))
+        _old.open()
     _open += 1
     try:
         yield
@@ -108,158 +96,149 @@ def tuned() -> Iterator[None]:
             if _before[0] > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(_before[0])
             gc.set_threshold(*_before[1])
-            _full.thaw()
+            _old.close()
 
 
-def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float) -> bool:
-    """Decide from the time and the heap's relative growth since the last collection, and what that cost."""
-    if cost_s > LONG_PAUSE_S and growth < LONG_PAUSE_GROWTH:
+def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float, factor: float) -> bool:
+    """Decide from the time and the heap's relative growth since the last one, and from what it will cost."""
+    if cost_s > LONG_PAUSE_S and growth < GROWTH:
         return False
-    return elapsed_s * max(growth, FULL_GROWTH_MIN) >= FULL_COST_FACTOR * cost_s
+    return elapsed_s * max(1.0, growth / GROWTH) ** 2 >= factor * cost_s
 
 
-class Sweeper:
-    """Frees frozen garbage: removed groups one by one, and any other by a search.
+class OldObjects(Heap):
+    """Freezes what is long-lived, so that routine collections take the same time in any heap.
+
+    A full collection includes the frozen objects. Python cannot tell whose they are, so in a program that has
+    frozen some itself, nothing is frozen or unfrozen here.
 
     Attributes:
-        steps: Of the search that is running. What it unfreezes must not be frozen again before its end.
-        removed: The objects of groups that have left, with the time.
+        leaving: The objects of removed groups, with the time from which the removal has let go of them.
     """
 
     def __init__(self) -> None:
-        self.steps: Iterator[None] | None = None
-        self.removed: deque[tuple[float, tuple[object, ...]]] = deque()
-        self._ended_at = self._stepped_at = perf_counter()
-        self._cost_s, self._factor = 0.0, SWEEP_FACTOR_MIN
-        self._stepping = threading.RLock()
-        """Hosts can have different threads."""
+        self.leaving: deque[tuple[float, tuple[object, ...]]] = deque()
+        self.is_frozen = self._may_freeze = self._is_collecting = False
+        self._groups = self._unfrozen_groups = self._lost_groups = 0
+        self._blocks = self._resident = 0
+        """The heap's size after the last full collection. New groups add to its blocks."""
+        self._collected_at = self._step_at = self._block_s = 0.0
+        self._factor = FACTOR_MIN
 
-    def expect_garbage(self) -> None:
-        self._factor = SWEEP_FACTOR_MIN
+    def open(self) -> None:
+        self._may_freeze = gc.get_freeze_count() <= OWN_FROZEN_OBJECTS
+        self._block_s, self._factor = (BLOCK_S, FACTOR_FIRST) if self._may_freeze else (0.0, FACTOR_MIN)
+        gc.callbacks.append(self._on_collection)
 
-    def start_if_due(self, groups: object, blocks: int) -> None:
-        now = perf_counter()
-        is_due = now - self._ended_at >= max(SWEEP_S_MIN, self._factor * self._cost_s)
-        if is_due and self.steps is None and blocks <= SWEPT_BLOCKS_MAX and tracking():
-            self.steps = self._search([sys.modules, groups])
-            self._cost_s, self._stepped_at = 0.0, now
-            self._factor = min(2 * self._factor, SWEEP_FACTOR_MAX)
+    def close(self) -> None:
+        with suppress(ValueError):
+            gc.callbacks.remove(self._on_collection)
+        self._thaw()
+        self._may_freeze, self._blocks = False, 0
 
-    def _search(self, roots: list[object]) -> Iterator[None]:
-        if (yield from Search().unfreeze_garbage(roots)):
-            yield
-            gc.collect()
-            self.expect_garbage()
+    def _on_collection(self, phase: str, info: dict[str, int]) -> None:
+        """The program's own `gc.collect()` frees everything, as it would without a host."""
+        if phase == "start" and info["generation"] == 2 and not self._is_collecting:
+            is_automatic = gc.isenabled() and 0 < gc.get_threshold()[0] < gc.get_count()[0]
+            if not is_automatic:
+                self._thaw()
 
-    def step(self, now: float) -> None:
-        allowed_s = min(STEP_SHARE * (now - self._stepped_at), STEP_S_MAX)
-        if allowed_s < STEP_S_MIN or not self._stepping.acquire(blocking=False):
-            return
-        try:
-            began, end = thread_time(), now + allowed_s
-            if self.steps is None:  # a search would hold them
-                self._free_removed(now, end)
-            else:
-                if not any(perf_counter() >= end for _ in self.steps):
-                    self.steps, self._ended_at = None, perf_counter()
-                self._cost_s += thread_time() - began
-            self._stepped_at = perf_counter()
-        finally:
-            self._stepping.release()
-
-    def _free_removed(self, now: float, end: float) -> None:
-        """After `YOUNG_S`, when the removal itself has let go of them."""
-        while self.removed and now >= self.removed[0][0] + YOUNG_S and perf_counter() < end:
-            self._unfreeze_next()
-            gc.collect(0)
-
-    def _unfreeze_next(self) -> None:
-        for owner in {id(each): each for each in self.removed.popleft()[1]}.values():
-            unfreeze_owned(owner)
-
-    def stop(self) -> None:
-        with self._stepping:  # a step that is running may freeze
-            self.steps, self._ended_at = None, perf_counter()
-            self.removed.clear()
-
-
-class FullCollector(Heap):
-    """Frees cycles that reached the oldest generation: closed connections, and the application's own."""
-
-    def __init__(self) -> None:
-        self._collected_at = perf_counter()
-        self._cost_s = 0.0
-        self._blocks = 0
-        self._churn_until = 0.0
-        self.groups = 0
-        """Of all hosts."""
-        self._frozen_groups = 0
-        """The most groups at any freeze since the last thaw. 0: nothing is frozen."""
-        self._other_blocks = 0
-        """Blocks beside those of groups, at the first freeze since the last thaw."""
-        self.sweeper = Sweeper()
-
-    def thaw(self) -> None:
-        if self._frozen_groups:
-            self.sweeper.stop()
-            self._frozen_groups = 0
+    def _thaw(self) -> None:
+        if self.is_frozen:
+            self.is_frozen = False
+            self.leaving.clear()
             gc.unfreeze()
 
     def _freeze(self) -> None:
-        self._blocks = sys.getallocatedblocks()
-        if not self._blocks:
-            return  # nothing would tell when to thaw
-        if not self._frozen_groups:
-            self._other_blocks = max(0, self._blocks - GROUP_BLOCKS * self.groups)
-        self._frozen_groups, self._cost_s = max(self._frozen_groups, self.groups), 0.0
-        gc.freeze()
-        self.sweeper.expect_garbage()
+        if self._may_freeze:
+            self.is_frozen, self._unfrozen_groups = True, 0
+            gc.freeze()
 
-    def freeze_new_groups(self) -> None:
-        """They are not garbage, so this needs no collection."""
-        if self.groups >= self._frozen_groups + FREEZE_GROUPS:
+    def count_groups(self, change: int) -> None:
+        self._groups += change
+        if change < 0:
+            self._lost_groups -= change
+            self._factor = min(self._factor, FACTOR_FIRST)
+        elif change and self._blocks:
+            self._unfrozen_groups += change
+            self._blocks += GROUP_BLOCKS * change
+
+    def collect_young(self, *, with_survivors: bool) -> None:
+        if not self._blocks or self._unfrozen_groups >= FREEZE_GROUPS:  # groups are not garbage
+            self._freeze()
+            if not self._blocks:
+                self._measure()
+        if not (with_survivors and self.is_frozen):
+            gc.collect(int(with_survivors))
+            if not self.is_frozen:
+                self._freeze()
+            return
+        self._is_collecting = True
+        try:
+            gc.collect()
+        finally:
+            self._is_collecting = False
+        if count_unfrozen() > UNFROZEN_OBJECTS:
             self._freeze()
 
-    def removed(self, *objects: object) -> None:
-        """Frozen, they would keep its state in memory."""
-        if self._frozen_groups and tracking():
-            self.sweeper.removed.append((perf_counter(), objects))
-            self.sweeper.expect_garbage()
-
-    def collect_if_due(self, groups: object) -> None:
-        if self.sweeper.steps is not None:
-            return
-        blocks = sys.getallocatedblocks()
-        if self._frozen_groups:
-            self.sweeper.start_if_due(groups, blocks)
-        self._blocks = min(self._blocks, blocks)
-        # Allocators other than pymalloc do not count blocks.
-        growth = blocks / self._blocks - 1 if self._blocks else LONG_PAUSE_GROWTH
-        is_due = full_collection_is_due(perf_counter() - self._collected_at, self._cost_s, growth)
-        if self._frozen_groups:
-            expected = self._other_blocks + GROUP_BLOCKS * self.groups
-            if blocks > THAW_FACTOR * expected or THAW_FACTOR * self.groups < self._frozen_groups:
-                self.thaw()
-            is_due |= not self._frozen_groups or blocks - self._blocks > UNFROZEN_OBJECTS
-        if not is_due:
+    def collect_all_if_due(self) -> None:
+        blocks, resident = _heap_size()
+        self._blocks = min(self._blocks, blocks) or blocks
+        growth = blocks / self._blocks - 1 + self._lost_groups / (self._groups + self._lost_groups + 1)
+        if resident > 2 * self._resident:  # a few dead objects can hold large buffers
+            growth = max(growth, GROWTH)
+        elapsed_s = perf_counter() - self._collected_at
+        if not full_collection_is_due(elapsed_s, self._block_s * blocks, growth, self._factor):
             return
         started = thread_time()
-        garbage = gc.collect()
-        self._cost_s = thread_time() - started
-        self._collected_at, self._blocks = perf_counter(), sys.getallocatedblocks()
-        if garbage > CHURN_OBJECTS and self._frozen_groups:
-            self._churn_until = self._collected_at + CHURN_S
-        limit = UNFROZEN_OBJECTS * (CHURN_FACTOR if self._collected_at < self._churn_until else 1)
-        if self.groups >= FREEZE_GROUPS and (not self._frozen_groups or count_unfrozen() > limit):
-            self._freeze()
+        self._thaw()
+        gc.collect()
+        self._freeze()
+        self._block_s = (thread_time() - started) / blocks
+        self._measure()
+        is_fruitful = min(self._blocks / blocks, self._resident / resident) < 1 - FRUITFUL_PART
+        self._factor = FACTOR_MIN if is_fruitful else min(2 * self._factor, FACTOR_MAX)
+
+    def _measure(self) -> None:
+        self._blocks, self._resident = _heap_size()
+        self._collected_at, self._lost_groups = perf_counter(), 0
+
+    def removed(self, *objects: object) -> None:
+        """Frozen, they would keep its state in memory until the next full collection."""
+        if self.is_frozen and tracking():
+            self.leaving.append((perf_counter() + YOUNG_S, objects))
+
+    def free_removed(self, now: float) -> None:
+        if now < self._step_at:
+            return
+        self._step_at = now + STEP_PAUSE_S
+        with suppress(IndexError):  # hosts can have different threads
+            while self.leaving[0][0] <= now and perf_counter() < now + STEP_S:
+                self._unfreeze_next()
+                if _collects():
+                    gc.collect(0)
+
+    def _unfreeze_next(self) -> None:
+        for owner in {id(each): each for each in self.leaving.popleft()[1]}.values():
+            unfreeze_owned(owner)
 
 
-_full = FullCollector()
+def _heap_size() -> tuple[int, int]:
+    """In blocks and in bytes. Allocators other than pymalloc do not count blocks."""
+    resident = resident_bytes()
+    return sys.getallocatedblocks() or resident >> 8, resident
+
+
+def _collects() -> bool:
+    return gc.isenabled() and gc.get_threshold()[0] > 0
+
+
+_old = OldObjects()
 """Shared by all hosts of the process, like the heap."""
 
 
 def process_heap() -> Heap:
-    return _full
+    return _old
 
 
 class Young:
@@ -293,31 +272,27 @@ class Young:
         """The longest look."""
 
     def close(self) -> None:
-        _full.groups -= self._counted
+        _old.count_groups(-self._counted)
         self._groups, self._counted = (), 0
 
     def look(self, runs: int) -> None:
         """`runs`: how many were written so far."""
         started = perf_counter()
-        if (sweeper := _full.sweeper).steps is not None or sweeper.removed:
-            if gc.isenabled():
-                sweeper.step(started)
-            else:
-                sweeper.stop()
+        if _old.leaving:
+            _old.free_removed(started)
             self.max_s = max(self.max_s, perf_counter() - started)
         is_full = gc.get_count()[0] >= YOUNG_OBJECTS or runs - self._runs >= YOUNG_RUNS
         if not is_full and started < self._young_at:
             return
         self._runs, self._young_at = runs, started + YOUNG_S
-        if gc.isenabled() and gc.get_threshold()[0]:
+        if _collects():
             middle = (is_full and self._middle) or started >= self._middle_at
-            _full.groups += len(self._groups) - self._counted
+            _old.count_groups(len(self._groups) - self._counted)
             self._counted = len(self._groups)
-            _full.freeze_new_groups()
-            gc.collect(int(middle))
+            _old.collect_young(with_survivors=middle)
             if started >= self._full_at:
                 self._full_at = started + YOUNG_S
-                _full.collect_if_due(self._groups)
+                _old.collect_all_if_due()
             self._middle = not middle
             if middle:
                 self._middle_at = started + MIDDLE_S

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import sys
 import weakref
-from collections import deque
 from collections.abc import Iterator
 
 import pytest
@@ -130,212 +129,140 @@ def test_nothing_is_collected_where_the_program_switched_that_off() -> None:
     assert young.looks == 0
 
 
-@pytest.mark.usefixtures("host_is_open")
-def test_cycles_in_the_oldest_generation_are_freed_repeatedly(monkeypatch):
-    now = 0.0
-    monkeypatch.setattr(process, "perf_counter", lambda: now)
-    monkeypatch.setattr(process, "thread_time", lambda: 0.0)
-    monkeypatch.setattr(process, "_full", process.FullCollector())
-    young = Young()
-    for _ in range(2):
-        kept = Node()
-        node = weakref.ref(kept)
-        gc.collect()
-        del kept
-        now += MIDDLE_S
-        young.look(0)
-        assert node() is None
-
-
 @pytest.mark.parametrize(
     ("elapsed_s", "cost_s", "growth", "due"),
     [
-        (5, 0.05, 0, False),
+        (30, 0.05, 0.2, False),
         (60, 0.05, 0, True),
-        (5, 0.05, 0.1, True),
+        (5, 0.05, 1, True),
         (9999, 1, 0.1, False),
-        (60, 1, 0.3, True),
+        (60, 1, 1, True),
     ],
 )
 def test_full_collections_follow_growth_and_cost(elapsed_s, cost_s, growth, due):
-    assert process.full_collection_is_due(elapsed_s, cost_s, growth) == due
+    assert process.full_collection_is_due(elapsed_s, cost_s, growth, process.FACTOR_FIRST) == due
 
 
-class ManyGroups:
-    """A host with a frozen heap, on a clock and a count of blocks that the test sets."""
+class OpenHost:
+    """On a clock that the test sets, as it does the size of the heap."""
 
     def __init__(self, patch):
-        self.now, self.blocks = 0.0, 1_000_000
+        self.now, self.blocks, self.resident, self.full_at = 0.0, 400_000, 100 << 20, []
         patch.setattr(process, "perf_counter", lambda: self.now)
-        patch.setattr(process, "thread_time", lambda: 0.0)
-        patch.setattr(process, "_full", process.FullCollector())
-        patch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
-        self.groups = [Node() for _ in range(4 * process.FREEZE_GROUPS)]
+        patch.setattr(process, "thread_time", lambda: len(self.full_at) * self.blocks * process.BLOCK_S)
+        patch.setattr(process, "_heap_size", lambda: (self.blocks, self.resident))
+        self.groups = [Node() for _ in range(48)]
         self.young = Young(self.groups)
-        self.look()
+        self.after_full = lambda: None
 
-    def look(self):
-        self.now += MIDDLE_S
-        self.young.look(0)
+    def note(self, phase, info):
+        if phase == "stop" and info["generation"] == 2 and not process._old.is_frozen:
+            self.full_at.append(self.now)
+            self.after_full()
+
+    def run(self, seconds=MIDDLE_S):
+        for _ in range(int(seconds / MIDDLE_S)):
+            self.now += MIDDLE_S
+            self.young.look(0)
 
 
 @pytest.fixture
-def many(monkeypatch):
+def host(monkeypatch):
+    gc.unfreeze()
+    monkeypatch.setattr(process, "_old", process.OldObjects())
     with tuned():
-        yield ManyGroups(monkeypatch)
-    assert gc.get_freeze_count() == 0
-    gc.collect()
+        gc.callbacks.append((host := OpenHost(monkeypatch)).note)
+        yield host
+        gc.callbacks.remove(host.note)
+    assert gc.get_freeze_count() <= process.OWN_FROZEN_OBJECTS
     gc.freeze()  # as conftest.py had it
 
 
-def test_collections_skip_groups_and_their_state_but_free_closed_connections(many):
-    assert len(gc.get_objects()) < len(many.groups)
-    for group in many.groups:
-        group.state = [[] for _ in range(20)]
-    many.look()
-    assert len(gc.get_objects()) < len(many.groups)
-    connection = Node()
-    freed = weakref.ref(connection)
-    many.look()
+def test_collections_skip_groups_and_their_state_but_free_closed_connections(host):
+    host.run()
+    for group in host.groups:
+        group.state = [[] for _ in range(1000)]
+    host.run()
+    assert len(gc.get_objects()) < 1000
+    freed = weakref.ref(connection := Node())
+    host.run()
     del connection
-    many.look()
-    assert freed() is None
-
-
-def test_many_connections_are_frozen_only_if_they_last(many):
-    large = process.UNFROZEN_OBJECTS + 1
-    for size, looks, is_frozen in ((2000, 3, False), (large, 3, False), (large, 3, False), (large, 20, True)):
-        connections = [Node()]
-        connections[0].parts = [[] for _ in range(size)]
-        freed = weakref.ref(connections[0])
-        for _ in range(looks):
-            many.look()
-        connections.clear()
-        many.look()
-        assert (freed() is not None) == is_frozen
+    host.run()
+    assert (freed(), host.full_at) == (None, [])
 
 
 @pytest.mark.slow
-def test_frozen_garbage_is_freed_when_the_heap_outgrows_the_groups(many):
-    freed = weakref.ref(many.groups.pop())
-    many.groups += [None] * 20_000
-    many.blocks += 20_000 * process.GROUP_BLOCKS
-    many.look()
-    assert freed() is not None, "new groups explain the growth"
-    many.blocks *= 3
-    many.look()
+def test_full_collections_become_rare_until_one_finds_garbage(host):
+    freed = weakref.ref(cycle := Node())
+    host.run()
+    del cycle
+    host.run(60)
     assert freed() is None
-    freed = weakref.ref(many.groups[0])
-    del many.groups[:-2000]
-    many.look()
+    host.run(300)
+    assert len(host.full_at) == 3
+    host.blocks *= 3
+    host.after_full = lambda: setattr(host, "blocks", 400_000)
+    host.run(16)
+    assert len(host.full_at) >= 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sign", ["blocks", "resident", "groups"])
+def test_a_large_heap_is_collected_only_on_a_sign_of_garbage(host, sign):
+    host.blocks *= 10
+    freed = weakref.ref(cycle := Node())
+    host.run()
+    del cycle
+    host.groups += [None] * 50_000
+    host.blocks += 50_000 * process.GROUP_BLOCKS
+    host.run(1200)
+    assert not host.full_at
+    setattr(host, sign, host.groups.clear() if sign == "groups" else 3 * getattr(host, sign))
+    host.run()
     assert freed() is None
+
+
+@pytest.mark.slow
+def test_the_programs_own_collection_frees_frozen_cycles(host):
+    freed = weakref.ref(cycle := Node())
+    host.run()
+    del cycle
+    gc.collect()
+    assert freed() is None
+    host.run()
+    assert len(gc.get_objects()) < 1000
+
+
+def test_what_the_program_has_frozen_stays_so_and_its_other_cycles_are_freed(monkeypatch):
+    kept = weakref.ref(Node())
+    gc.freeze()
+    with tuned():
+        host = OpenHost(monkeypatch)
+        for _ in range(2):
+            freed = weakref.ref(cycle := Node())
+            host.run()
+            del cycle
+            host.run()
+            assert freed() is None
+        host.young.close()
+    gc.collect()
+    assert kept() is not None
 
 
 class Slotted:
     __slots__ = ("parts",)
 
 
-def cycle(payload):
-    """Of objects without weak references, which are larger than one step of a search."""
-    root = Slotted()
-    root.parts = (*[[root] for _ in range(3000)], payload)
-    return root
-
-
-def search(many):
-    """Let time pass until a search for frozen garbage has run."""
-    sweeper = process._full.sweeper
-    for _ in range(10):
-        many.look()
-        if sweeper.steps is not None:
-            break
-    assert sweeper.steps is not None
-    deque(sweeper.steps, maxlen=0)
-    sweeper.stop()
-
-
-@pytest.fixture
-def collected():
-    """How many objects each full collection has visited."""
-    sizes = []
-
-    def note(phase, info):
-        if phase == "start" and info["generation"] == 2:
-            sizes.append(len(gc.get_objects()))
-
-    gc.callbacks.append(note)
-    yield sizes
-    gc.callbacks.remove(note)
-
-
-@pytest.mark.slow
-def test_frozen_garbage_is_freed_without_collecting_what_is_in_use(many, collected, monkeypatch):
-    monkeypatch.setattr(process, "SWEPT_BLOCKS_MAX", many.blocks)
-    payloads = [Node(), Node()]
-    in_use = [[] for _ in range(2 * process.UNFROZEN_OBJECTS)], cycle(payloads[1])  # only by this frame
-    many.groups[0].machine = cycle(payloads[0])
-    dropped, own = map(weakref.ref, payloads)
-    payloads.clear()
-    many.look()
-    collected.clear()
-    del many.groups[0]
-    search(many)
-    assert (dropped(), own() is None) == (None, False)
-    in_use = in_use[0]
-    search(many)
-    assert own() is None
-    assert max(collected) < len(in_use) / 2
-
-
-def test_a_search_advances_between_passes_and_ends_with_the_last_host(many):
-    many.look()
-    many.look()
-    steps = process._full.sweeper.steps = iter(range(3))
-    many.look()
-    assert [*steps] == []
-    process._full.sweeper.steps = iter(range(3))
-    process._full.thaw()
-    assert process._full.sweeper.steps is None
-
-
-def test_a_removed_group_is_freed_from_a_heap_too_large_to_search(many, monkeypatch, collected):
-    monkeypatch.setattr(process, "SWEPT_BLOCKS_MAX", many.blocks - 1)
-    group, payload, shared = Slotted(), Node(), Slotted()
+def test_a_removed_group_is_freed_without_a_full_collection(host):
+    group, payload, shared, machine = Slotted(), Node(), Slotted(), Slotted()
     shared.parts = [[shared] for _ in range(process.UNFROZEN_OBJECTS)]
-    machine, cache = cycle(payload), [[] for _ in range(frozen.OWNED_OBJECTS_MAX + 1)]
-    machine.parts += (cache, [[] for _ in range(frozen.OWNED_OBJECTS_MAX)])
+    cache = [[] for _ in range(frozen.OWNED_OBJECTS_MAX + 1)]
+    machine.parts = (*map(list, [(machine,)] * 3000), payload, cache)
     group.parts = [shared, machine, [[[[group]]]]]
     freed = weakref.ref(payload)
-    many.look()
+    host.run()
     process.process_heap().removed(group, machine)
     del group, payload, machine
-    collected.clear()
-    for _ in range(5):
-        many.look()
-        assert process._full.sweeper.steps is None
-    assert freed() is None
-    assert max(collected, default=0) < 5000
+    host.run()
+    assert (freed(), host.full_at) == (None, [])
     assert not any(each is cache or each is shared for each in gc.get_objects())
-
-
-@pytest.mark.usefixtures("many")
-def test_a_search_leaves_alone_a_tuple_that_is_being_filled():
-    def items():
-        gc.freeze()
-        yield next(steps)
-
-    steps = frozen.Search().unfreeze_garbage([])
-    assert tuple(items()) == (None,)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("many")
-def test_a_search_holds_no_short_lived_object():
-    buffer, holder = bytearray(8), [None]
-    gc.freeze()
-    holder[0] = [memoryview(buffer)]
-    for _ in frozen.Search().unfreeze_garbage([holder]):
-        holder[0] = None
-        buffer += b"x"  # a view that is still held would raise BufferError
-        holder[0] = [memoryview(buffer)]
-    assert len(buffer) > 100
