@@ -118,6 +118,7 @@ class Admission:
         due_at: `look` belongs in the first pass after this time.
         latency_s: How long requests are in progress. Slow ones weigh more, so cheap ones do not hide them.
         delay_s: How long the oldest request has waited.
+        is_batching: The event loop is busy, mostly with requests that have several steps.
     """
 
     def __init__(self, host: Host) -> None:
@@ -141,7 +142,7 @@ class Admission:
         self._overload_until = -inf
         self._shared: Ticket | None = None
         self._last_owner: GroupId = 0
-        self._is_batching, self._sweep_s = False, SWEEP_S
+        self.is_batching, self._sweep_s = False, SWEEP_S
         self._base_s = LAPSE_S
         """The best latency."""
         self._loop_load = self._worker_load = self._disk_load = 0.0
@@ -192,7 +193,7 @@ class Admission:
 
     def open(self) -> None:
         """The host stops: start everything, so that it ends as other requests do."""
-        self.limit, self._is_batching = NO_LIMIT, False
+        self.limit, self.is_batching = NO_LIMIT, False
         self._fill()
 
     def _wake(self) -> None:
@@ -319,7 +320,7 @@ class Admission:
         self._worker_load += weight * (workers_are_behind - self._worker_load)
         self._disk_load += weight * (disk_is_behind - self._disk_load)
         self._looked_at, self._timer_at = now, inf
-        self._is_batching = self._loop_load >= BUSY_PART and self._stretch > (1 + STEPS_STRETCH) / 2
+        self.is_batching = self._loop_load >= BUSY_PART and self._stretch > (1 + STEPS_STRETCH) / 2
         if self.waiting and not (is_late or workers_are_behind or disk_is_behind or self._is_busy()):
             self.limit = max(self.limit, 1.25 * self.running + LIMIT_MIN)
 
@@ -405,7 +406,7 @@ class Admission:
         passed, is_choosy, limit = 0, True, int(self.limit)
         # Requests that start together share passes, frames and syncs at each of their steps.
         if (
-            self._is_batching
+            self.is_batching
             and self.running > LOT_PART * limit
             and 2 * self.waiting >= limit
             and now < self._filled_at + 3 * self._target_s()
