@@ -16,7 +16,7 @@ cdef class Admission:
     cdef public dict _tickets, _held, _abandoned, _slow
     cdef public int64_t running, waiting, _ended
     cdef public double limit, due_at, _timer_at, latency_s, delay_s, _now, _looked_at, _swept_at, _filled_at
-    cdef public double _ages, _squares, _among, _sweep_s, _rate, _left, _stretch, _base_s, _overload_until, _ended_at
+    cdef public double _ages, _squares, _among, _sweep_s, _rate, _left, _stretch, _base_s, _overload_until, _warm_at, _ended_at
     cdef public double _loop_load, _worker_load, _disk_load
     cdef public bint is_batching
     cdef public object _host, _read_clock, _last_owner, _slack, _overload, patience, lines

@@ -33,8 +33,8 @@ BUSY_PART, BUSY_S = 0.6, 0.15
 """The host is busy if it was for this part of about so long."""
 RATE_S, HEADROOM = 0.7, 1.75
 """The limit is at most this multiple of what ends within the target, at the rate of about so long."""
-FALL_S: Final = 2.0
-"""While no caller gives up, it takes about so long to fall to that."""
+WARM_S: Final = 2.0
+"""After so long without requests, as on a host that has just got its leaders, the rate lags for as long."""
 LAPSE_S: Final = 2.0
 """A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
 IDLE_S: Final = 5.0
@@ -139,7 +139,7 @@ class Admission:
         """Sums over the requests that have ended since the last look."""
         self._rate, self._left, self._stretch, self._slack = 0.0, 0.0, 1.0, Slack()
         self._overload: tuple[str | None, float] = None, 0.0
-        self._overload_until = -inf
+        self._overload_until = self._warm_at = -inf
         self._shared: Ticket | None = None
         self._last_owner: GroupId = 0
         self.is_batching, self._sweep_s = False, SWEEP_S
@@ -201,6 +201,8 @@ class Admission:
         if now > self._now + IDLE_S and self.limit < NO_LIMIT:
             self.limit, self._base_s, self._rate, self.latency_s = LIMIT_FIRST, LAPSE_S, 0.0, 0.0
             self._slack, self._ended_at = Slack(), now
+        if now > self._now + WARM_S:
+            self._warm_at = now + WARM_S
         self._now, self.due_at = now, now + LOOK_S
 
     def _leave(self, ticket: Ticket, count: int) -> None:
@@ -354,12 +356,11 @@ class Admission:
         )
         if self.limit == NO_LIMIT:
             return
-        # The rate lags: a host that has just got its leaders has none yet, and a short stall lowers it.
-        kept = 0.0 if callers_give_up else self.limit / (1 + passed_s / FALL_S)
         if ended:
             self._follow_latency(ended, is_busy=is_busy, callers_give_up=callers_give_up)
         if is_busy:
-            self.limit = min(self.limit, max(kept, 2 * LIMIT_MIN + HEADROOM * self._finishes()))
+            least = LIMIT_FIRST if self._now < self._warm_at and not callers_give_up else 0
+            self.limit = min(self.limit, max(least, 2 * LIMIT_MIN + HEADROOM * self._finishes()))
 
     def _follow_latency(self, ended: int, *, is_busy: bool, callers_give_up: bool) -> None:
         """Each request that has ended moves the limit, so that it takes about one latency to be right."""

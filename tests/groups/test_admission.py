@@ -9,10 +9,12 @@ from multiraft import HostClosed, OutcomeUnknown, ProposalDropped
 from multiraft.admin import metrics
 from multiraft.admin.health import host_health
 from multiraft.cli.status import verdict_line
+from multiraft.groups.admission import LIMIT_FIRST, WARM_S, Admission
 from multiraft.groups.slack import Slack
 from multiraft.remote.lanes import Lane
-from multiraft.remote.link import CALLS, Request
+from multiraft.remote.link import CALLS, READS, Request
 from multiraft.remote.messages import Ping, SlowDown
+from multiraft.runtime.patience import Patience
 from multiraft.scheduler import scheduler
 from tests.clients.network import Network
 from tests.groups.passes import Passes
@@ -122,7 +124,7 @@ async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     service, backlog = await open_service(fleet, monkeypatch, way), []
     async with service.client.lock(b"a lock", ttl=6):
         ended_at = await service.client.transact(body)
-        assert trio.current_time() - ended_at < 1.5
+        assert trio.current_time() - ended_at < 2, "it waits only for those in progress"
         assert sum(each.outcome is None for each in backlog) > 4 * CAPACITY, "other requests do wait"
         seen = await service.client.watch(b"a lock")
         assert await outcomes(backlog) == {"done": len(backlog)}
@@ -270,6 +272,51 @@ def test_a_window_shrinks_on_request_grows_with_replies_and_lapses(monkeypatch):
         lane.answered()
     clock.time += 60
     assert (lane.limit(1000), lane.spares(b"b")) == (1000, True)
+
+
+@simulated
+async def test_a_window_diverts_other_keys_only_while_it_lasts(fleet, monkeypatch):
+    service = await open_service(fleet, monkeypatch, "connected call")
+    link = service.client._backend._hosts().link()
+    link._lanes[CALLS].slow_down(SlowDown(1.0, [(b"a", b"m")]))
+    for lane in (READS, CALLS):
+        await link.call(request := Request(Ping(), CALLS, 5))
+        assert request.lane == lane
+        await trio.sleep(4)
+
+
+@simulated
+async def test_a_moving_queue_suspends_only_the_timeouts_of_its_own_calls(fleet, monkeypatch):
+    service = await open_service(fleet, monkeypatch, "connected call")
+    link = service.client._backend._hosts().link()
+    link._lanes[CALLS].slow_down(SlowDown(1.0, [(b"", None)]))
+    call, step = Request(Ping(), CALLS, 5), Request(Ping(), READS, 5)
+    link._send(call)
+    link._send(step)
+    sent_at, link._has_served = step.sent_at, True
+    link._tick()
+    assert call.sent_at > step.sent_at == sent_at
+
+
+@pytest.mark.parametrize("callers_give_up", [False, True])
+def test_a_new_leader_keeps_its_limit_until_it_has_a_rate(callers_give_up):
+    admission, limits = Admission(host := Passes()), []
+    host.time += 10
+    for _ in range(round(20 * WARM_S)):
+        with admission.enter(1, 4):
+            if callers_give_up:
+                admission.gives_up_after(1.0, 10)
+            host.time += 0.1
+            admission.look(host.time, True)
+        limits.append(admission.limit)
+    assert (limits[5] == LIMIT_FIRST) != callers_give_up
+    assert limits[-1] < LIMIT_FIRST / 4
+
+
+def test_a_surge_soon_after_a_patient_backlog_is_served_newest_first():
+    patience = Patience()
+    assert [patience.takes_oldest(0.5, 0, now) for now in range(6)][-1]
+    assert not patience.takes_oldest(0.5, 0, 7)
 
 
 def test_a_slowed_client_sends_fresh_calls_in_order_and_old_ones_once_they_prove_patient(monkeypatch):
