@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from multiraft.config import dialable
@@ -30,6 +31,8 @@ LINKS_MAX: Final = 64
 PATIENCE: Final = 0.2
 PATIENCE_S_MIN: Final = 1.0
 """A hinted host may be silent for this part of `attempt_s`, but for no less than so long."""
+PING_TIMES, BUSY_S = 6, 5.0
+"""And for this multiple of what a ping has taken within so long. Repeats would add to a busy host's load."""
 
 
 class Leaders:
@@ -93,6 +96,7 @@ class HintedLink(Link):
 
     is_hinted = True
     _may_return = False
+    _busy_until = inf
 
     def __init__(self, leaders: Leaders, address: str, failover: Failover) -> None:
         self._leaders, self._address, self.failover = leaders, address, failover
@@ -102,10 +106,19 @@ class HintedLink(Link):
         super().__init__(remote, leaders.driver, failover.hosts[0], partial(leaders.learn, is_dialled=False))
 
     def start(self, request: Request) -> None:
+        if self._busy_until < inf and time.monotonic() > self._busy_until:
+            self._set_patience(0.0)
         shared, own_s = self._leaders.remote, self._remote.attempt_s
         shared.direct_requests += 1
         request.timeout_s = max(own_s, request.timeout_s - shared.attempt_s + own_s)
         Link.start(self, request)
+
+    def _set_patience(self, busy_s: float) -> None:
+        most_s = self._leaders.remote.attempt_s
+        self._remote.attempt_s = min(most_s, max(PATIENCE * most_s, PATIENCE_S_MIN, busy_s))
+        self._busy_until = time.monotonic() + BUSY_S if busy_s else inf
+        self._cancel_tick()  # it would count as one of the new length
+        self._is_ticking = False
 
     def error_for(self, error: Exception) -> Exception:
         """These may be due to this host's settings or release, so the dialled host decides."""
@@ -137,9 +150,11 @@ class HintedLink(Link):
         shared = self._leaders.remote
         self._remote.function_s = shared.function_s
         if is_first := self.hello is None:  # until now no call has waited, so a busy host could take its time
-            self._remote.attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
-            self._cancel_tick()
-            self._is_ticking = False
+            self._set_patience(0.0)
+        elif ping.error is None:
+            wanted_s = min(PING_TIMES * (self._now - ping.sent_at), shared.attempt_s)
+            if wanted_s >= self._remote.attempt_s:
+                self._set_patience(wanted_s)
         super()._pinged(ping)
         if self._may_return and self.closed is None and ping.error is None:
             hello, self._may_return = self.hello or {}, False

@@ -202,6 +202,23 @@ async def test_hints_follow_moves_splits_and_merges(fleet, monkeypatch):
 
 
 @simulated
+async def test_a_leader_that_has_been_slow_lately_may_be_silent_for_longer(fleet, monkeypatch):
+    async def paused_for(seconds):
+        stage.network.held[stage.hosts[1]] = []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(db.call, add, b"h", 1)
+            await trio.sleep(seconds)
+            stage.network.release(stage.hosts[1])
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    for seconds in (0.9, 1.5):
+        assert await stage.servers(paused_for(seconds)) == [1]
+    await trio.sleep(leaders.BUSY_S + 1)
+    assert 0 in await stage.servers(paused_for(1.5))
+    assert await db.get(b"h") == b"3"
+
+
+@simulated
 async def test_a_hung_leader_costs_one_short_wait_and_nothing_is_applied_twice(fleet, monkeypatch):
     async def refused(**options):
         with pytest.raises(Abort):
