@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import gc
 import sys
+import threading
 from collections import deque
 from collections.abc import Iterator, Sized
 from contextlib import contextmanager, suppress
@@ -95,7 +96,8 @@ def tuned() -> Iterator[None]:
         if _open == 0:
             if _before[0] > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(_before[0])
-            gc.set_threshold(*_before[1])
+            if gc.get_threshold()[0] == max(_before[1][0], GC_THRESHOLDS[0]):  # else the program has set it
+                gc.set_threshold(*_before[1])
             _old.close()
 
 
@@ -124,17 +126,33 @@ class OldObjects(Heap):
         """The heap's size after the last full collection. New groups add to its blocks."""
         self._collected_at = self._step_at = self._block_s = 0.0
         self._factor = FACTOR_MIN
+        self._mark: list[object] = []
+        """Made after the last freeze here, so only the program can have frozen it."""
+        self._lock = threading.RLock()
+        """A host in another thread must not take this one's freeze for the program's."""
 
     def open(self) -> None:
-        self._may_freeze = gc.get_freeze_count() <= OWN_FROZEN_OBJECTS
-        self._block_s, self._factor = (BLOCK_S, FACTOR_FIRST) if self._may_freeze else (0.0, FACTOR_MIN)
+        """The schedule goes on from the last host, whose objects may be garbage now."""
+        self._may_freeze = True
+        if not self._blocks and self._is_in_charge():
+            self._block_s, self._factor = BLOCK_S, FACTOR_FIRST
         gc.callbacks.append(self._on_collection)
 
     def close(self) -> None:
         with suppress(ValueError):
             gc.callbacks.remove(self._on_collection)
         self._thaw()
-        self._may_freeze, self._blocks = False, 0
+        self._may_freeze, self._mark = False, []
+        self.leaving.clear()
+
+    def _is_in_charge(self) -> bool:
+        """False once the program has called `gc.freeze`."""
+        if self.is_frozen:
+            # Counting would visit all frozen objects. This visits only the others.
+            self._may_freeze = self.is_frozen = bool(gc.get_referrers(self._mark[0]))
+        elif self._may_freeze:
+            self._may_freeze = gc.get_freeze_count() <= OWN_FROZEN_OBJECTS
+        return self._may_freeze
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
         """The program's own `gc.collect()` frees everything, as it would without a host."""
@@ -144,15 +162,18 @@ class OldObjects(Heap):
                 self._thaw()
 
     def _thaw(self) -> None:
-        if self.is_frozen:
-            self.is_frozen = False
-            self.leaving.clear()
-            gc.unfreeze()
+        with self._lock:
+            if self.is_frozen and self._is_in_charge():
+                self.is_frozen = False
+                self.leaving.clear()
+                gc.unfreeze()
 
     def _freeze(self) -> None:
-        if self._may_freeze:
-            self.is_frozen, self._unfrozen_groups = True, 0
-            gc.freeze()
+        with self._lock:
+            self._unfrozen_groups = 0
+            if self._is_in_charge():
+                gc.freeze()
+                self._mark, self.is_frozen = [object()], True
 
     def count_groups(self, change: int) -> None:
         self._groups += change
@@ -186,7 +207,7 @@ class OldObjects(Heap):
         self._blocks = min(self._blocks, blocks) or blocks
         growth = blocks / self._blocks - 1 + self._lost_groups / (self._groups + self._lost_groups + 1)
         if resident > 2 * self._resident:  # a few dead objects can hold large buffers
-            growth = max(growth, GROWTH)
+            growth = max(growth, resident / self._resident - 1)
         elapsed_s = perf_counter() - self._collected_at
         if not full_collection_is_due(elapsed_s, self._block_s * blocks, growth, self._factor):
             return
@@ -205,7 +226,7 @@ class OldObjects(Heap):
 
     def removed(self, *objects: object) -> None:
         """Frozen, they would keep its state in memory until the next full collection."""
-        if self.is_frozen and tracking():
+        if self._mark and tracking():
             self.leaving.append((perf_counter() + YOUNG_S, objects))
 
     def free_removed(self, now: float) -> None:
@@ -266,7 +287,7 @@ class Young:
         self._runs = 0
         self._middle = False
         self._young_at = perf_counter() + YOUNG_S
-        self._middle_at = self._full_at = perf_counter() + MIDDLE_S
+        self._middle_at, self._full_at = perf_counter() + MIDDLE_S, 0.0
         self.looks = 0
         self.max_s = 0.0
         """The longest look."""

@@ -233,20 +233,50 @@ def test_the_programs_own_collection_frees_frozen_cycles(host):
     assert len(gc.get_objects()) < 1000
 
 
-def test_what_the_program_has_frozen_stays_so_and_its_other_cycles_are_freed(monkeypatch):
+@pytest.mark.parametrize("after_s", [0, MIDDLE_S])
+def test_what_the_program_freezes_stays_so_and_its_other_cycles_are_freed(host, after_s):
+    host.run(after_s)
     kept = weakref.ref(Node())
     gc.freeze()
-    with tuned():
-        host = OpenHost(monkeypatch)
-        for _ in range(2):
-            freed = weakref.ref(cycle := Node())
-            host.run()
-            del cycle
-            host.run()
-            assert freed() is None
-        host.young.close()
     gc.collect()
-    assert kept() is not None
+    freed = weakref.ref(cycle := Node())
+    host.run()
+    del cycle
+    host.run(60)
+    process._old.close()
+    gc.collect()
+    assert (freed(), kept() is None) == (None, False)
+    gc.unfreeze()
+
+
+@pytest.mark.slow
+def test_short_lived_hosts_are_freed(host):
+    freed = weakref.ref(host.groups[0])
+    for _ in range(5):
+        host.run()
+        host.young.close()
+        process._old.close()
+        process._old.open()
+        host.groups = [Node()]
+        host.young = Young(host.groups)
+    assert freed() is None
+
+
+@pytest.mark.slow
+def test_growing_buffers_bring_a_full_collection_forward(host):
+    host.run()
+    host.resident *= 3
+    host.run()
+    assert host.full_at
+
+
+def test_thresholds_that_the_program_sets_meanwhile_stay():
+    before = gc.get_threshold()
+    with tuned():
+        gc.set_threshold(1234)
+    chosen = gc.get_threshold()[0]
+    gc.set_threshold(*before)
+    assert chosen == 1234
 
 
 class Slotted:
