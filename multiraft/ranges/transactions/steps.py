@@ -33,7 +33,7 @@ class Steps:
             self.result = await transact(self._body)
         except Exception as error:
             self._error = error
-        except trio.Cancelled:
+        except BaseException:  # from within a nursery, a cancellation arrives as a group
             self._error = outcome_unknown(HostClosed(), "the transaction was interrupted")
             raise
         finally:
