@@ -143,6 +143,8 @@ class HintedLink(Link):
     def _send_ping(self) -> None:
         """Only for requests that are slow: a host has many more clients than those that dialled it."""
         slow = self._now - self._remote.attempt_s / 4
+        if self._served_at >= slow and self._now < self._pinged_at + BUSY_S / 2:
+            return  # its results show that it works, and a busy host has the most slow requests
         if self.hello is None or any(each.sent_at <= slow for each in self._sent.values()):
             super()._send_ping()
 

@@ -83,6 +83,7 @@ class Link:
     """
 
     is_hinted = _wants_hints = _has_served = False
+    _served_at = -math.inf
 
     def __init__(self, remote: Remote, driver: Driver, host: str, on_hint: Callable[[Any], None]) -> None:
         self._on_hint = on_hint
@@ -298,7 +299,7 @@ class Link:
         attempt_s, self._is_ticking = self._remote.attempt_s, False
         self._now += attempt_s / TICKS
         if self._has_served:
-            self._has_served = False
+            self._has_served, self._served_at = False, self._now
             if self._lanes[CALLS].is_slowed():  # time in a queue that moves is backpressure, not a failure
                 for request in self._sent.values():
                     if request.lane == CALLS:

@@ -16,6 +16,8 @@ class Message(Record):
     """The host stops retrying it when it hears that the caller has left."""
     is_withdrawable = False
     """It may wait for admission, and nothing is left half done if it is cancelled."""
+    is_windowed = True
+    """A client holds it back after a `SlowDown`."""
 
     @property
     def is_read(self) -> bool:
@@ -44,10 +46,12 @@ class Message(Record):
         return None
 
 
-class Ping(Message, method="ping"): ...
+class Ping(Message, method="ping"):
+    is_windowed = False
 
 
-class Greet(Message, method="hello"): ...
+class Greet(Message, method="hello"):
+    is_windowed = False
 
 
 class Cancel(Message, method="cancel"):

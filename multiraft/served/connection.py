@@ -59,6 +59,8 @@ class Connection:
         self._scope = trio.CancelScope()
         self._is_closing, self._idle_s = False, upgraded.idle_s
         self._withdraws, self._slow_down_at = withdraws, -inf if withdraws else inf
+        self._has_windowed = False
+        """It has sent a request that a `SlowDown` could hold back."""
         self._guided: Guided | None = None
         """None unless the client gets hints."""
 
@@ -159,7 +161,8 @@ class Connection:
                     request.fail(refusal)
         if frames.has_control:
             self._writer.wake()
-        if self._service.admission.delay_s and (now := trio.current_time()) >= self._slow_down_at:
+        is_crowded = self._has_windowed and self._service.admission.delay_s
+        if is_crowded and (now := trio.current_time()) >= self._slow_down_at:
             self._slow_down_at = now + SLOW_DOWN_S
             if (asked := self._service.slow_down()) is not None:
                 self._add(wire.SLOW_DOWN_ID, asked)
@@ -175,6 +178,7 @@ class Connection:
             if len(self._requests) > REQUESTS_MAX:
                 request.fail(ProposalDropped(f"the connection has {REQUESTS_MAX} requests in flight"))
             elif len(body) > wire.INLINE_BYTES_MAX:
+                self._has_windowed = True
                 self._in_task(request, body)
             else:
                 request.message, size = self._service.decode_now(body)
@@ -192,6 +196,7 @@ class Connection:
     def _admit(self, request: _Request) -> None:
         """A waiting request has no task. It can be overtaken, so its client has to withdraw it to cancel."""
         admission = self._service.admission
+        self._has_windowed |= request.message.is_windowed
         if admission.latency_s > DELAY_S_MIN:  # by the time of its reply, many more would have come here
             self._hint(request)
         request.owner = self._service.owner_of(request.message) if self._withdraws else None

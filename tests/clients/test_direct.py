@@ -219,6 +219,20 @@ async def test_a_leader_that_has_been_slow_lately_may_be_silent_for_longer(fleet
 
 
 @simulated
+async def test_a_leader_that_returns_results_is_seldom_pinged(fleet, monkeypatch):
+    db, pings = await Stage().start(fleet, monkeypatch), []
+    real = leaders.HintedLink._pinged
+    monkeypatch.setattr(leaders.HintedLink, "_pinged", lambda *each: pings.append(real(*each)))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(db.wait, [await db.watch(b"h")])
+        for _ in range(50):
+            await db.get(b"h")
+            await trio.sleep(0.1)
+        await db.put(b"h", b"")
+    assert 1 <= len(pings) <= 3
+
+
+@simulated
 async def test_a_hung_leader_costs_one_short_wait_and_nothing_is_applied_twice(fleet, monkeypatch):
     async def refused(**options):
         with pytest.raises(Abort):

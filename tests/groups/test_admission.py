@@ -255,6 +255,16 @@ async def test_a_client_keeps_most_of_a_surge_to_itself(fleet, monkeypatch, way)
     assert sum(waiting) / len(waiting) < sum(each.outcome is None for each in service.calls) / 3
 
 
+@simulated
+async def test_a_client_with_only_transactions_is_not_asked_to_slow_down(fleet, monkeypatch):
+    service, asked = await open_service(fleet, monkeypatch, "connected transact", cost_s=0.04), []
+    monkeypatch.setattr(service.network.service(service.process), "slow_down", lambda: asked.append(None))
+    await service.surge(4)
+    await until(lambda: service.admission.delay_s)
+    await trio.sleep(2)
+    assert not asked
+
+
 def test_a_window_shrinks_on_request_grows_with_replies_and_lapses(monkeypatch):
     clock, lane = Passes(), Lane()
     monkeypatch.setattr("multiraft.remote.lanes.time", SimpleNamespace(monotonic=clock.now))

@@ -186,6 +186,7 @@ class Tx(Message, method="tx", inline=True):
     name: bytes
     attempt: bytes | Begin | None
     step: Step
+    is_windowed = False
     is_withdrawable = True
 
     def is_valid(self) -> bool:
