@@ -18,6 +18,7 @@ That keeps Python from starting a full collection, so `OldObjects` schedules tho
 from __future__ import annotations
 
 import gc
+import os
 import sys
 import threading
 from collections import deque
@@ -87,16 +88,18 @@ def tuned() -> Iterator[None]:
             sys.setswitchinterval(SWITCH_INTERVAL_S)
         if _before[1][0]:
             gc.set_threshold(*map(max, _before[1], GC_THRESHOLDS))
-        _old.open()
     _open += 1
     try:
+        if _open == 1:
+            _old.open()
         yield
     finally:
         _open -= 1
         if _open == 0:
             if _before[0] > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(_before[0])
-            if gc.get_threshold()[0] == max(_before[1][0], GC_THRESHOLDS[0]):  # else the program has set it
+            # Unless the program has set its own since. Some versions of Python ignore the third.
+            if gc.get_threshold()[:2] == (*map(max, _before[1][:2], GC_THRESHOLDS),):
                 gc.set_threshold(*_before[1])
             _old.close()
 
@@ -112,7 +115,7 @@ class OldObjects(Heap):
     """Freezes what is long-lived, so that routine collections take the same time in any heap.
 
     A full collection includes the frozen objects. Python cannot tell whose they are, so in a program that has
-    frozen some itself, nothing is frozen or unfrozen here.
+    frozen some itself, only removed groups are ever unfrozen, and nothing more is frozen.
 
     Attributes:
         leaving: The objects of removed groups, with the time from which the removal has let go of them.
@@ -136,7 +139,13 @@ class OldObjects(Heap):
         self._may_freeze = True
         if not self._blocks and self._is_in_charge():
             self._block_s, self._factor = BLOCK_S, FACTOR_FIRST
+        elif self._blocks and _collects():
+            self.collect_all_if_due()  # now the pause delays no election
         gc.callbacks.append(self._on_collection)
+
+    def forked(self) -> None:
+        """In the child, no thread would release the lock."""
+        self._lock = threading.RLock()
 
     def close(self) -> None:
         with suppress(ValueError):
@@ -256,6 +265,7 @@ def _collects() -> bool:
 
 _old = OldObjects()
 """Shared by all hosts of the process, like the heap."""
+os.register_at_fork(after_in_child=_old.forked)
 
 
 def process_heap() -> Heap:

@@ -22,7 +22,7 @@ from multiraft.remote import wire
 from multiraft.remote.driver import Driver
 from multiraft.remote.failures import Failed, is_stranger
 from multiraft.remote.hints import Hints
-from multiraft.remote.link import Link, Request
+from multiraft.remote.link import TICKS, Link, Request
 from multiraft.remote.messages import Hint
 from multiraft.remote.settings import Remote
 
@@ -31,8 +31,9 @@ LINKS_MAX: Final = 64
 PATIENCE: Final = 0.2
 PATIENCE_S_MIN: Final = 1.0
 """A hinted host may be silent for this part of `attempt_s`, but for no less than so long."""
-PING_TIMES, BUSY_S = 6, 5.0
-"""And for this multiple of what a ping has taken within so long. Repeats would add to a busy host's load."""
+PING_TIMES, BUSY_S = TICKS, 5.0
+"""And for this multiple of what a ping has taken within so long, up to half of `attempt_s`: repeats add to
+a busy host's load. Pings are timed in ticks, so one that takes a tick keeps the patience as it is."""
 
 
 class Leaders:
@@ -154,7 +155,7 @@ class HintedLink(Link):
         if is_first := self.hello is None:  # until now no call has waited, so a busy host could take its time
             self._set_patience(0.0)
         elif ping.error is None:
-            wanted_s = min(PING_TIMES * (self._now - ping.sent_at), shared.attempt_s)
+            wanted_s = min(PING_TIMES * (self._now - ping.sent_at), shared.attempt_s / 2)
             if wanted_s >= self._remote.attempt_s:
                 self._set_patience(wanted_s)
         super()._pinged(ping)

@@ -58,7 +58,10 @@ class Node:
 
 
 @pytest.fixture
-def host_is_open() -> Iterator[None]:
+def host_is_open(monkeypatch) -> Iterator[None]:
+    """Only young objects are collected."""
+    monkeypatch.setattr(process, "_old", process.OldObjects())
+    monkeypatch.setattr(process, "full_collection_is_due", lambda *_: False)
     gc.collect()
     with tuned():
         yield
