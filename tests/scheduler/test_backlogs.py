@@ -8,6 +8,7 @@ from multiraft.interfaces import Machines
 from multiraft.liveness.leader_balance import SETTLE_TIMEOUTS
 from multiraft.messages import MessageType
 from multiraft.queues.apply_job import PIECE_RESULT_BYTES, PIECE_S, PIECE_S_MAX, WORKER_PIECE_S
+from multiraft.scheduler.apply import OVERDUE_TICKS
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.many import Nothing
 from tests.scheduler.test_apply_paths import send
@@ -189,7 +190,7 @@ def test_large_results_come_a_few_at_a_time_and_wait_for_clients_but_not_for_eve
     host.propose(small, *[b"0 0"] * 100)
     host.settle()
     assert [len(group.machine.got) for group in (*large, small)] == [1, 1, 100]
-    for _ in range(4):
+    for _ in range(4 * OVERDUE_TICKS):
         host.time += 1.001 * host.config.tick_interval_s
         host.settle()
     assert [len(group.machine.got) for group in large] == [1 + 2 * piece] * 2
