@@ -8,8 +8,6 @@ from typing import Final
 MEMORY_S: Final = 3.0
 STANDING_S, GUESS_S = 0.2, 1.0
 """When a queue first gets this old, callers are taken to have this timeout. They would show it too late."""
-DRAINED_S: Final = 1.5
-"""A queue that has been short for so long may have other callers when it grows again."""
 OUTLASTED: Final = 1.5
 """A request that has waited for this multiple of the usual timeout has a longer one, or none."""
 
@@ -44,7 +42,7 @@ class Patience:
     def takes_oldest(self, oldest_s: float, newest_s: float, now: float) -> bool:
         """Choose between the two ends of a queue, by how long they have waited."""
         if oldest_s > STANDING_S:
-            if now >= max(self._until, self._stood_at + DRAINED_S):
+            if now >= max(self._until, self._stood_at + MEMORY_S):
                 self.gave_up(GUESS_S, now)
             self._stood_at = now
         if now >= self._until:

@@ -14,7 +14,6 @@ from multiraft.groups.slack import Slack
 from multiraft.remote.lanes import Lane
 from multiraft.remote.link import CALLS, READS, Request
 from multiraft.remote.messages import Ping, SlowDown
-from multiraft.runtime.patience import Patience
 from multiraft.scheduler import scheduler
 from tests.clients.network import Network
 from tests.groups.passes import Passes
@@ -124,7 +123,7 @@ async def test_renewals_and_commits_do_not_wait(fleet, monkeypatch, way):
     service, backlog = await open_service(fleet, monkeypatch, way), []
     async with service.client.lock(b"a lock", ttl=6):
         ended_at = await service.client.transact(body)
-        assert trio.current_time() - ended_at < 2, "it waits only for those in progress"
+        assert trio.current_time() - ended_at < 1.5
         assert sum(each.outcome is None for each in backlog) > 4 * CAPACITY, "other requests do wait"
         seen = await service.client.watch(b"a lock")
         assert await outcomes(backlog) == {"done": len(backlog)}
@@ -321,12 +320,6 @@ def test_a_new_leader_keeps_its_limit_until_it_has_a_rate(callers_give_up):
         limits.append(admission.limit)
     assert (limits[5] == LIMIT_FIRST) != callers_give_up
     assert limits[-1] < LIMIT_FIRST / 4
-
-
-def test_a_surge_soon_after_a_patient_backlog_is_served_newest_first():
-    patience = Patience()
-    assert [patience.takes_oldest(0.5, 0, now) for now in range(6)][-1]
-    assert not patience.takes_oldest(0.5, 0, 7)
 
 
 def test_a_slowed_client_sends_fresh_calls_in_order_and_old_ones_once_they_prove_patient(monkeypatch):

@@ -177,7 +177,7 @@ def host(monkeypatch):
         gc.callbacks.append((host := OpenHost(monkeypatch)).note)
         yield host
         gc.callbacks.remove(host.note)
-    assert gc.get_freeze_count() <= process.OWN_FROZEN_OBJECTS
+    assert gc.get_freeze_count() == 0
     gc.freeze()  # as conftest.py had it
 
 
