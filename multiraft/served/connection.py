@@ -13,7 +13,15 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
+from multiraft.admin.memory import (
+    BUSY,
+    DECODED_FACTOR,
+    HELD_LARGE_BYTES,
+    LARGE_BYTES,
+    SMALL_BYTES,
+    MemoryBudget,
+    Reservation,
+)
 from multiraft.admin.memory import STALL_S as READER_STALL_S
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
@@ -334,6 +342,8 @@ class Connection:
             self._hold(len(reply), force=self._backlog + len(reply) <= BATCH_BYTES)
             self._backlog += len(reply)
             self._memory.unread += len(reply)
+            if self._backlog > HELD_LARGE_BYTES and self in self._memory.stalled:
+                self._scope.cancel()  # no group waits for it, so nothing else bounds its replies
         except ProposalDropped:
             self._scope.cancel()
 

@@ -27,7 +27,7 @@ class ResultBudget:
         return sum([estimated_bytes(each) for each in results if each is not None])
 
     def is_full(self) -> bool:
-        """Nobody waits for a stalled client. It is disconnected if its replies outgrow `try_hold`."""
+        """Nobody waits for a stalled client. It is disconnected if its replies outgrow the budget."""
         memory = self._memory
         excess = memory.replies.used + memory.unread + self._calls.late_bytes - POOL_BYTES
         return excess >= 0 and excess >= sum(memory.stalled.values()) + memory.replies.stalled_bytes()

@@ -8,7 +8,7 @@ from multiraft.interfaces import Machines
 from multiraft.liveness.leader_balance import SETTLE_TIMEOUTS
 from multiraft.messages import MessageType
 from multiraft.queues.apply_job import PIECE_RESULT_BYTES, PIECE_S, PIECE_S_MAX, WORKER_PIECE_S
-from multiraft.scheduler.apply import OVERDUE_TICKS
+from multiraft.scheduler.apply import ALLOWANCE_BYTES, OVERDUE_TICKS
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.many import Nothing
 from tests.scheduler.test_apply_paths import send
@@ -199,6 +199,20 @@ def test_large_results_come_a_few_at_a_time_and_wait_for_clients_but_not_for_eve
     host.settle()
     assert [len(group.machine.got) for group in large] == [100, 100]
     assert max(count for machine, count in lab.calls if machine is not small.machine) == piece
+
+
+def test_groups_with_few_results_share_an_allowance_while_clients_are_behind():
+    host = Lab("inline").host
+    replies = host.scheduler.replies = Replies()
+    replies.size_of, replies.full = lambda results: len(results) * ALLOWANCE_BYTES // 4, True
+    groups = [host.create(id_) for id_ in range(1, 7)]
+    for group in groups * 2:  # the first result shows their size
+        host.propose(group, b"0 1")
+        host.settle()
+    assert [len(group.machine.got) for group in groups] == [2, 2, 2, 2, 1, 1]
+    host.tick()
+    host.settle()
+    assert [len(group.machine.got) for group in groups] == [2] * 6
 
 
 @pytest.mark.parametrize("where", ["worker", "pool"])

@@ -6,9 +6,15 @@ import pytest
 import trio
 import trio.testing
 
-from multiraft.admin.memory import POOL_BYTES, STALL_S, MemoryBudget, Reservation
+from multiraft.admin.memory import HELD_LARGE_BYTES, POOL_BYTES, STALL_S, MemoryBudget, Reservation
 from multiraft.served.connection import Connection
 from multiraft.served.results import ResultBudget
+
+
+def connection_on(stream, memory):
+    visit = SimpleNamespace(stream=SimpleNamespace(socket=SimpleNamespace(fileno=int)), kept=0)
+    upgraded = SimpleNamespace(stream=stream, visit=visit, idle_s=600)
+    return Connection(upgraded, SimpleNamespace(request_bytes=1 << 20), memory)
 
 
 def budget(memory):
@@ -18,9 +24,7 @@ def budget(memory):
 @pytest.mark.usefixtures("autojump_clock")
 async def test_unread_results_count_only_while_their_client_reads():
     memory, (here, there) = MemoryBudget(), trio.testing.lockstep_stream_pair()
-    visit = SimpleNamespace(stream=SimpleNamespace(socket=SimpleNamespace(fileno=int)), kept=0)
-    upgraded = SimpleNamespace(stream=here, visit=visit, idle_s=600)
-    connection, results = Connection(upgraded, SimpleNamespace(request_bytes=1 << 20), memory), budget(memory)
+    connection, results = connection_on(here, memory), budget(memory)
     for id_ in range(1, 41):
         connection._add(id_, bytes(1 << 20))
     async with trio.open_nursery() as nursery:
@@ -45,3 +49,17 @@ async def test_so_does_a_reserved_reply():
     assert not budget(memory).is_full()
     reservation.sent = POOL_BYTES // 2
     assert budget(memory).is_full()
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_a_client_that_has_stopped_reading_is_disconnected_beyond_the_budget():
+    memory = MemoryBudget()
+    connection = connection_on(trio.testing.lockstep_stream_pair()[0], memory)
+    connection._add(1, b"x")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(connection.run)
+        await trio.sleep(2 * STALL_S)
+        for size, unread in (HELD_LARGE_BYTES - 1, HELD_LARGE_BYTES), (1, 0):
+            connection._add(2, bytes(size))
+            await trio.sleep(1)
+            assert memory.unread == unread
