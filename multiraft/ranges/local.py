@@ -84,10 +84,13 @@ class LocalBackend:
         seen: Sequence[Seen] = (),
         token: Token | None = None,
         reply_bytes_max: int = 0,
+        *,
+        is_admitted: bool = False,
     ) -> None:
         """`request` without a task."""
         request = Request(calls, write, waiter, seen, token)
         request.reply_bytes_max = reply_bytes_max
+        request.urgent |= is_admitted
         self.sender.submit(request)
 
     def token(self, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:

@@ -96,6 +96,7 @@ class Hello(TypedDict, total=False):
     trouble: str | None
     proposal_bytes: int
     withdraws: bool
+    peeks: bool
 
 
 class Hint(Record):

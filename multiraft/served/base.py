@@ -35,7 +35,7 @@ CLIENT: Final = ContextVar[str | None]("client", default=None)
 """The IP address that the current request came from."""
 
 Sessions = set[Any]
-"""What a service has begun for a connection. Each has a `scope`, which is cancelled when that ends."""
+"""What a service has begun for a connection. Each has a `cancel`, which is called when that ends."""
 
 
 class BaseService(ABC):

@@ -82,8 +82,8 @@ class Connection:
             self._scope.cancel()
             for request in self._requests.values():
                 request.listening = False
-            for session in self._sessions:
-                session.scope.cancel()
+            for session in [*self._sessions]:
+                session.cancel()
             self._drop(self._buffered)
             self._release(self._reservations, self._backlog)
 

@@ -7,7 +7,7 @@ from multiraft.groups.later import Later
 from multiraft.ranges import Database
 from multiraft.ranges.remote.client.client import RemoteBackend
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
-from multiraft.ranges.remote.requests import Tx
+from multiraft.ranges.remote.requests import Peek, Tx
 from multiraft.ranges.remote.server.service import Service
 from multiraft.remote import wire
 from multiraft.remote.driver import TrioDriver, wake
@@ -25,7 +25,7 @@ class Link:
         self._process, self._service = process, Service(db, named, lambda: None, MemoryBudget(), 1 << 24)
         self.host, self.transactions, self.frames = process.address, 0, websocket or None
         self._owned = set()
-        self.hello = {"current": True, "host": self.host}
+        self.hello = {"current": True, "host": self.host, "peeks": True}
         self._remote = configure([self.host], timeout_s=3600)
         self._remote.is_current = True
         hosts = self.hosts = DatabaseHosts(self._remote, TrioDriver())
@@ -49,7 +49,8 @@ class Link:
         service, later = self._service, Later()
         try:
             message, _ = service.decode_now(body)
-            is_started = self.frames and type(message) is Tx and service.start(message, later, self._owned)
+            is_step = type(message) in (Tx, Peek)
+            is_started = self.frames and is_step and service.start(message, later, self._owned)
             return dumps([None, await (later if is_started else service.run(message))])
         except wire.REPORTED as error:
             return wire.encode_error(error)

@@ -197,7 +197,7 @@ def test_calls_of_one_turn_share_a_message_and_need_no_task(host, monkeypatch):
             assert len(messages[0]) == 51
             messages.clear()
             await db.transact(lambda tx: asyncio.gather(tx.get(b"a"), tx.get(b"z")))
-            assert [cbor2.loads(body)[4] for _, body in messages[0]] == ["read", "read"]
+            assert [cbor2.loads(body)[0] for _, body in messages[0]] == ["peek", "peek"]
 
     messages, parse = [], frames._bodies
     asyncio.run(main())

@@ -158,8 +158,8 @@ async def test_a_transaction_cancelled_in_its_first_read_is_closed_on_the_host(t
 
 async def test_open_transactions_are_bounded(tmp_path, monkeypatch):
     async def nested(tx):
-        await tx.get(b"h")
-        await db.transact(increment)
+        await tx.scan(b"h", b"i")
+        await db.transact(lambda inner: inner.scan(b"a", b"b"))
 
     async def endless(tx):
         while True:

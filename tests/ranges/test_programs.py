@@ -303,6 +303,9 @@ async def test_programs_get_the_answers_of_the_sequential_model(fleet, monkeypat
     program.add_delays(monkeypatch)
     monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 3 if seed % 3 else 0)
     monkeypatch.setattr(Group, "largest_proposal", 4000)
+    monkeypatch.setattr(
+        "multiraft.ranges.transactions.contention.RECENT_MAX", seed % 4
+    )  # so that clients peek
     with closing(program.servers[0].sandboxes), closing(program.servers[1].sandboxes):
         for _ in range(ROUNDS):
             await program.run_round()

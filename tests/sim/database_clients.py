@@ -202,6 +202,20 @@ class DatabaseClients:
         with self._recording(record) as found:
             found.update(await db.transact(body, idempotency_key=token))
 
+    async def rewrite(self, db):
+        """Only gets and puts, so that a connected client can commit it as a batch."""
+        keys = self._lists(2, 3)
+        record = self._begin(keys[: self._random.randint(1, 2)])
+
+        async def body(tx):
+            seen = {key: await tx.get(key) for key in keys}
+            for key in record.writes:
+                tx.put(key, (seen[key] or b"") + b" " + record.value)
+            return seen
+
+        with self._recording(record) as found:
+            found.update(await db.transact(body))
+
     async def crowd(self, db):
         """Transactions of one host on one key, so that they share commits. Some only read, or fail."""
         keys = self._lists(1, 2)

@@ -6,6 +6,7 @@ from tests.clients.network import Network, address_of
 from tests.sim.store_clients import PREFIXES
 
 WORKLOADS = ("append", "append", "batch", "transact", "transact", "read", "count", "transfer", "audit")
+WORKLOADS += ("rewrite",) * 3
 CLIENTS = 3
 
 

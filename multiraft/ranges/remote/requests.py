@@ -8,6 +8,7 @@ from typing import Any, Final
 from multiraft.ranges.backup.protocol import PinRead, SnapshotRequest
 from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call, Check
+from multiraft.ranges.model.functions import GET
 from multiraft.ranges.model.pages import PageRequest
 from multiraft.records import Record
 from multiraft.remote.messages import Message
@@ -165,6 +166,8 @@ class Verdict(Message):
 
 class EndStep(Verdict, method="end"):
     stamp: Stamp | None
+    peeked: Sequence[Check] = ()
+    """The keys and versions of the reads that the client has recorded itself."""
 
 
 class CancelStep(Message, method="cancel"): ...
@@ -206,6 +209,32 @@ class Tx(Message, method="tx", inline=True):
         return first_key(self.step.calls) if isinstance(self.step, EndStep) else None
 
 
+class Peek(Message, method="peek"):
+    """A get of a first attempt. If its key is quiet, the host returns the version too and keeps nothing."""
+
+    name: bytes
+    anchor: bytes
+    key: bytes
+    is_windowed = False
+    is_read = is_withdrawable = True
+
+    def is_valid(self) -> bool:
+        return len(self.name) <= NAME_BYTES
+
+    def _key(self) -> bytes:
+        return self.anchor
+
+    def as_step(self, owner: str) -> Tx:
+        return Tx(owner, self.name, Begin(None, self.anchor, b""), ReadStep([[GET, self.key]]))
+
+
+class Commit(Write, method="commit"):
+    """The puts of an attempt that has only peeked, with its reads as watches."""
+
+    transaction: bytes
+    is_windowed = False
+
+
 class Hold(Message, method="tx-hold"):
     owner: str
     name: bytes
@@ -213,7 +242,8 @@ class Hold(Message, method="tx-hold"):
 
 
 class StepReply(Record):
-    attempt: bytes
+    attempt: bytes | None
+    """None after a peek that the host has not recorded. The result is then the value and the version."""
     error: list[Any] | None
     result: Any
 
@@ -261,7 +291,7 @@ class LegacyTxSettle(Message, method="tx-settle"):
 
 
 REQUESTS: Final = (
-    *(Read, Write, Settle, RunOnce, Attempt, Tx, Hold),
+    *(Read, Write, Settle, RunOnce, Attempt, Tx, Peek, Commit, Hold),
     *(Scan, Boundaries, OnSnapshot, ListKeys, Count, Clear, Wait, Retain, Changes),
     *(LegacySettle, LegacyRead, LegacyScan, LegacyEnd, LegacyCancel, LegacyTxSettle),
 )

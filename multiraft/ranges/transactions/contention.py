@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -19,6 +20,7 @@ EXEMPT_FACTOR: Final = 10
 KEYS_KEPT: Final = 1024
 KEYS_NOTED: Final = 8
 """Of one request."""
+RECENT_MAX: Final = 128
 
 
 def _scored(score: int, agrees: bool) -> int:
@@ -31,10 +33,19 @@ class Contention:
         """Until when the transactions that read a key share their commits (convoy.py)."""
         self._conflicts: dict[bytes, tuple[set[bytes], float]] = {}
         self._exempt: dict[bytes, float] = {}
+        self._recent = OrderedDict[bytes, bool]()
         self._uses: dict[bytes, int] = {}
         self._partners: dict[bytes, tuple[frozenset[bytes], int, float]] = {}
         self._scores: dict[bytes, int] = {}
         """Negative for a key whose transactions often meet others that do not use it."""
+
+    def is_quiet(self, key: bytes, now: float) -> bool:
+        """Note a transaction's read. Returns whether it will probably meet no other one on this key."""
+        is_recent = self._recent.pop(key, False)
+        self._recent[key] = True
+        if len(self._recent) > RECENT_MAX:
+            self._recent.popitem(last=False)
+        return not is_recent and self.hot.get(key, now) <= now
 
     def anchor_among(self, keys: Sequence[bytes]) -> bytes:
         """The key that recent commits have used most. The anchor's range takes no locks."""

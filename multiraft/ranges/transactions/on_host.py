@@ -29,7 +29,7 @@ from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.contention import KEYS_NOTED
 from multiraft.ranges.transactions.latches import Holder
-from multiraft.ranges.transactions.reads import read_ranges
+from multiraft.ranges.transactions.reads import local_get, read_ranges
 from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.ranges.transactions.work import Work
 
@@ -127,23 +127,21 @@ class HostTransaction(Transaction):
         return any(name not in (GET, VERSION) and not functions[name].takes_turns for name, *_ in calls)
 
     def _get_now(self, calls: Sequence[Call]) -> list[Any] | None:
-        """A single get of a key that has no expiry and no lock, from the local replica."""
         if not self._may_lag or len(calls) != 1 or calls[0][0] != GET:
             return None
-        machine = self._sender.proposer.local_machine(key := calls[0][1])
-        if machine is None or machine.keys.is_locked(key):
+        if (found := local_get(self._sender, key := calls[0][1], self._time_of_read)) is None:
             return None
-        if (head := machine.keys.head(key)) is None:
-            with self._window.reading(()) as timing:
-                if machine.keys.last_expired > timing.time:  # it may have existed at the attempt's time
-                    return None
-        elif head.expires:
-            return None
-        machine.read.append(key)
-        self._sender.reads.note((key,))
-        self._versions[Seen(key, -1 - machine.keys.mark if head is None else head.version)] = None
+        value, version = found
+        self._note_lagging(Seen(key, version))
+        return [value]
+
+    def _time_of_read(self) -> int:
+        with self._window.reading(()) as timing:
+            return timing.time
+
+    def _note_lagging(self, seen: Seen) -> None:
+        self._versions[seen] = None
         self._read_requests += 2  # so that it is validated even as the only read
-        return [None if head is None else head.value]
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
@@ -20,6 +21,24 @@ from multiraft.ranges.requests.sender import Sender, SpansRanges
 from multiraft.ranges.transactions.work import Work
 
 ROUNDS_MAX: Final = 100
+
+
+def local_get(sender: Sender, key: bytes, time: Callable[[], int]) -> tuple[bytes | None, int] | None:
+    """The value and version of a key without expiry or lock, from the local replica. That may lag.
+
+    The version is as for `Seen.of`. `time` returns the attempt's time.
+    """
+    machine = sender.proposer.local_machine(key)
+    if machine is None or machine.keys.is_locked(key):
+        return None
+    if (head := machine.keys.head(key)) is None:
+        if machine.keys.last_expired > time():  # it may have existed then
+            return None
+    elif head.expires:
+        return None
+    machine.read.append(key)
+    sender.reads.note((key,))
+    return (None, -1 - machine.keys.mark) if head is None else (head.value, head.version)
 
 
 async def read_ranges(

@@ -51,6 +51,9 @@ class Rider(HostTransaction):
         contended: Keys that its last attempt has read and written.
     """
 
+    _is_repeat = False
+    """Its client has made an attempt without a session before."""
+
     def __init__(
         self,
         sender: Sender,

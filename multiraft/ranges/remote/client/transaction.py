@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
-from multiraft.database_errors import Restart, TransactionTooLarge, UpgradeInProgress
+from multiraft.database_errors import Restart, TransactionTooLarge, UpgradeInProgress, WatchConflict
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.functions import GET, PUT
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
 from multiraft.ranges.model.pages import Page, decode_page
 from multiraft.ranges.model.previews import Preview
@@ -26,6 +27,11 @@ from multiraft.remote.hosts import Retry
 from multiraft.remote.link import CALLS, ENDS, POLLS, QUIET_S, READS, Link, Request
 from multiraft.remote.messages import Message, Ping
 from multiraft.remote.sockets import HttpConnection
+
+PEEKS_MAX: Final = 4
+BATCH_BYTES_MAX: Final = 8 << 10
+"""A first attempt *peeks*: it keeps the versions of its first gets itself. If it reads nothing else, and puts
+little, it commits as a batch with these as watches, and the host keeps no session for it."""
 
 
 async def transact(
@@ -86,6 +92,7 @@ class _Session:
         self._owner, self._name = (link.hello or {}).get("host", ""), os.urandom(requests.NAME_BYTES)
         self._failure: Failed | MultiraftError | None = None
         self._hold: Request | None = None
+        self._may_peek = not self._has_key
 
     async def run(self, catalog: Catalog, body: Body) -> Any:
         reply = requests.EndReply("again", None)
@@ -149,6 +156,9 @@ class _Session:
         if verdict == "commit" and self._has_key and tx.attempt is None:
             await self._name_attempt(tx)
         self.is_committing = verdict == "commit" and self._failure is None
+        self._may_peek = False
+        if self.is_committing and tx.is_batch(calls):
+            return await self._commit_as_batch(tx, calls), None
         try:
             reply = await self.step(
                 tx, requests.EndStep(verdict, calls, stored, None), first_key(calls) if calls else None
@@ -160,6 +170,18 @@ class _Session:
         self.is_committing = False
         self._last_end = requests.EndReply.trusted(reply)
         return self._last_end, error
+
+    async def _commit_as_batch(self, tx: _ClientTransaction, calls: Sequence[Call]) -> requests.EndReply:
+        anchor = self._begin.anchor = first_key(calls)
+        self.stamp = self.hosts.stamp(anchor, calls)
+        watches = [(key, max(version, 0)) for key, version in tx.peeked]
+        commit = requests.Commit(calls, watches, self.stamp, self._name)
+        try:
+            await self._link.call(Request(commit, ENDS, self._retry.attempt_s))
+        except WatchConflict:  # the host has barred the stamp, so no copy can follow the next attempt
+            self.is_committing = False
+            return requests.EndReply("again", None)
+        return requests.EndReply("done", None)
 
     async def _name_attempt(self, tx: _ClientTransaction) -> None:
         """A commit without a stamp must name its attempt, or a proxy's copy of it would begin a new one."""
@@ -183,8 +205,10 @@ class _Session:
 
     async def _send(self, tx: _ClientTransaction, step: requests.Step) -> Any:
         link, hosts = self._link, self.hosts
-        request = requests.Tx(self._owner, self._name, tx.attempt or self._begin, step)
+        peek = self._as_peek(tx, step)
+        request = peek or requests.Tx(self._owner, self._name, tx.attempt or self._begin, step)
         if isinstance(step, requests.EndStep):
+            step.peeked = tuple(tx.peeked)
             hosts.stamps.release(self.stamp)
             self.stamp = None
             if self.is_committing and not self._has_key:
@@ -194,7 +218,12 @@ class _Session:
                 if self._last_end is not None and self._last_end.anchor is not None:
                     self.stamp.append(self._last_end.anchor)
             return await link.call(Request(request, ENDS, self._retry.attempt_s))
+        tx.reads += 1
         reply = requests.StepReply.trusted(await link.call(Request(request, READS, self._retry.attempt_s)))
+        if peek is not None and reply.attempt is None:
+            value, version = reply.result
+            tx.peeked.append((peek.key, version))
+            return [value]
         # The commit names the attempt that has recorded every read that the body has seen.
         tx.attempt = tx.attempt or reply.attempt
         if reply.attempt != tx.attempt:
@@ -202,6 +231,21 @@ class _Session:
         if reply.error is not None:
             raise link.error_for(reported(link.host, reply.error))
         return reply.result
+
+    def _as_peek(self, tx: _ClientTransaction, step: requests.Step) -> requests.Peek | None:
+        """Only a WebSocket is sure to reach the host that has offered peeks."""
+        if (
+            self._may_peek
+            and tx.attempt is None
+            and tx.reads < PEEKS_MAX
+            and isinstance(step, requests.ReadStep)
+            and len(step.calls) == 1
+            and step.calls[0][0] == GET
+            and self._link.frames is not None
+            and "peeks" in (self._link.hello or ())
+        ):
+            return requests.Peek(self._name, self._begin.anchor or b"", first_key(step.calls))
+        return None
 
     def settlement(self) -> Message:
         assert self._begin.anchor is not None, "the first step has set it"
@@ -280,6 +324,15 @@ class _ClientTransaction(Transaction):
         super().__init__(catalog)
         self.attempt, self.must_restart = attempt, False
         self._session, self._turn = session, Semaphore(session.hosts.driver)
+        self.reads = 0
+        self.peeked: list[tuple[bytes, int]] = []
+
+    def is_batch(self, calls: Sequence[Call]) -> bool:
+        return (
+            0 < self.reads == len(self.peeked)
+            and self._size <= BATCH_BYTES_MAX
+            and {call[0] for call in calls} == {PUT}
+        )
 
     async def _checkpoint(self) -> None:
         await self._session.hosts.driver.checkpoint()

@@ -68,6 +68,14 @@ def watches(pairs: Sequence[Any]) -> list[Seen]:
     return [Seen(*pair) for pair in pairs]
 
 
+def peeks(pairs: Sequence[Any]) -> list[Seen]:
+    """Unlike in a watch, the version of a missing key is negative."""
+    check_key_count(len(pairs))
+    if not all(type(version) is int and abs(version) < 1 << 64 for _, version in pairs):
+        raise TypeError("a version must be an integer")
+    return [Seen(check_key(key), version) for key, version in pairs]
+
+
 def checked_tag(tag: int | None) -> int | None:
     if tag is not None and not 0 <= tag <= 255:
         raise ValueError("a tag must be between 0 and 255")

@@ -2,7 +2,8 @@
 
 1. Each attempt has a random id, which its reads return and its end names. So a commit is accepted only by the
    attempt that has recorded its reads, and only once.
-2. An end that names no attempt has no reads, and could begin the transaction again. Its stamp stops that.
+2. An end that names no attempt brings all its reads along, and could begin the transaction again. Its stamp
+   stops that.
 3. A step for an attempt that is gone has an unknown outcome: another copy may have committed.
 """
 
@@ -18,14 +19,15 @@ import trio
 from multiraft.database_errors import Abort, IdempotencyError, Restart
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges.local import LocalBackend
-from multiraft.ranges.model.calls import first_key
+from multiraft.ranges.model.calls import Seen, first_key
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.pages import check_span
 from multiraft.ranges.model.previews import Preview
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.remote import requests
-from multiraft.ranges.remote.server.arguments import Arguments
+from multiraft.ranges.remote.server.arguments import Arguments, peeks
 from multiraft.ranges.remote.server.once import Once, barred
+from multiraft.ranges.remote.server.peeks import Peeking
 from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider
@@ -50,7 +52,7 @@ class Coordination:
         self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: Limiter
     ) -> None:
         self._backend, self._sessions, self._arguments, self._scans = backend, sessions, arguments, scans
-        self._once = Once(backend)
+        self._once, self.peeking = Once(backend), Peeking(backend.sender.host._scheduler.admission)
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()
 
     def get_now(
@@ -79,13 +81,15 @@ class Coordination:
         """`owned` is as in `Session`."""
         match step:
             case requests.CancelStep():
-                return self._sessions.cancel(name)
-            case requests.EndStep(verdict, calls, result, stamp):
+                return self.cancel(name)
+            case requests.EndStep(verdict, calls, result, stamp, peeked):
                 which = name + (attempt[:16] if isinstance(attempt, bytes) else b"")
                 if which in self._ends:
                     return wire.result_of(self._ends[which])
                 session, tx = await self._attempt(name, attempt, owned)
                 try:
+                    if peeked and not self._adopt(session, tx, attempt, peeks(peeked)):
+                        verdict, calls = "restart", []
                     if stamp is None or verdict != "commit":
                         reply = await self._end(session, tx, verdict, calls, result)
                     else:
@@ -118,17 +122,31 @@ class Coordination:
         session.has_read = True
         return await self._read(session, tx, step)
 
+    def _adopt(self, session: Session, tx: Transaction, attempt: AttemptId, peeked: list[Seen]) -> bool:
+        """Record the reads that the client has kept. Only an optimistic attempt would validate them."""
+        if not isinstance(tx, Rider) or tx._seat is not None:
+            if type(attempt) is requests.Begin:  # rule 2: the client has to bar its stamp
+                raise OutcomeUnknown(ENDED)
+            return False
+        tx._may_join = False
+        self._record(session, tx, [each.key for each in peeked])
+        for each in peeked:
+            tx._note_lagging(each)
+        return True
+
     def _keep(self, which: bytes, reply: bytes) -> None:
         if len(reply) <= END_BYTES_MAX:
             self._ends[which] = reply
             if len(self._ends) > ENDS_MAX:
                 self._ends.popitem(last=False)
 
-    def is_new(self, request: requests.Tx) -> bool:
-        name = request.name
-        return isinstance(request.attempt, requests.Begin) and not (
-            name in self._sessions.open or name in self._ends
-        )
+    def cancel(self, name: bytes) -> None:
+        if name in self.peeking.turns:
+            self.peeking.turns[name].cancel()
+        self._sessions.cancel(name)
+
+    def is_new(self, name: bytes) -> bool:
+        return not (name in self.peeking.turns or name in self._sessions.open or name in self._ends)
 
     def begin(
         self, name: bytes, attempt: AttemptId, owned: set[Session] | None, *, has_turn: bool = False
@@ -146,8 +164,10 @@ class Coordination:
             owned,
         )
         steps = self._sessions.open[name].steps
-        ticket = coordinator.admit(token, has_turn=has_turn)
-        steps.tx = None if ticket is None else coordinator.begin(token)
+        turn = self.peeking.take(name)
+        ticket = coordinator.admit(token, has_turn=has_turn) if turn is None else turn.ticket
+        is_repeat = turn is not None and turn.has_conflicted
+        steps.tx = None if ticket is None else coordinator.begin(token, is_repeat=is_repeat)
 
     def _session(self, name: bytes, attempt: AttemptId, owned: set[Session] | None) -> tuple[Session, bytes]:
         if not isinstance(attempt, bytes) and name not in self._sessions.open:

@@ -21,13 +21,14 @@ from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.model.calls import first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import AnyFunction
-from multiraft.ranges.model.limits import KEYS_MAX
+from multiraft.ranges.model.limits import KEYS_MAX, check_key
 from multiraft.ranges.model.pages import PAGE_BYTES, Page, PageRequest, check_span
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.remote import requests
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
 from multiraft.ranges.remote.server.coordination import Coordination
 from multiraft.ranges.remote.server.once import REPEATED, Once, barred
+from multiraft.ranges.remote.server.peeks import Committing
 from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.records import UNKNOWN_REQUEST, Decoder
@@ -71,16 +72,33 @@ class Service(BaseService):
 
     def owner_of(self, request: Message, /) -> int | None:
         """Reads and writes need no task anyway. They wait in the batcher."""
-        if not isinstance(request, requests.Tx) or request.owner != self._host.address:
-            return None
-        return self._backend.group_at(request.routing_key()) if self._transactions.is_new(request) else None
+        if isinstance(request, requests.Peek) or (
+            isinstance(request, requests.Tx)
+            and request.owner == self._host.address
+            and isinstance(request.attempt, requests.Begin)
+        ):
+            is_new = self._transactions.is_new(request.name)
+            return self._backend.group_at(request.routing_key()) if is_new else None
+        return None
 
-    def admit(self, request: Message, _owner: int, owned: set[Session], /) -> None:
-        assert isinstance(request, requests.Tx)
-        if self._transactions.is_new(request):
+    def admit(self, request: Message, owner: int, owned: set[Session], /) -> None:
+        assert isinstance(request, (requests.Peek, requests.Tx))
+        if not self._transactions.is_new(request.name):
+            return
+        if isinstance(request, requests.Peek):
+            self._transactions.peeking.admit(request.name, owner, owned)
+        else:
             self._transactions.begin(request.name, request.attempt, owned, has_turn=True)
 
     def start(self, request: Message, waiter: Waiter, owned: set[Session], /) -> bool:
+        if isinstance(request, requests.Peek):
+            self._backend.tasks.check_open()
+            if request.name not in self.sessions.open and (
+                found := self._backend.coordinator.peek(check_key(request.key))
+            ):
+                waiter.resolve(requests.StepReply(None, None, found).encode())
+                return True
+            request = request.as_step(self._host.address)
         if isinstance(request, requests.Tx):
             return request.owner == self._host.address and self._start_step(request, waiter, owned)
         return self._submit(request, waiter)
@@ -102,7 +120,12 @@ class Service(BaseService):
             else:
                 token = self._once.token(anchor, request.name)
                 waiter = _Stamped(self._once, backend.tasks, token, waiter)
-            backend.submit(calls, True, waiter, seen, token)
+            is_admitted = False
+            if isinstance(request, requests.Commit):
+                peeking, name = self._transactions.peeking, request.transaction
+                waiter = Committing(peeking, backend.coordinator, name, waiter)
+                is_admitted = name in peeking.turns
+            backend.submit(calls, True, waiter, seen, token, is_admitted=is_admitted)
         else:
             return False
         return True
@@ -112,7 +135,7 @@ class Service(BaseService):
         name, attempt, step = request.name, request.attempt, request.step
         self._backend.tasks.check_open()
         if isinstance(step, requests.CancelStep):
-            self.sessions.cancel(name)
+            self._transactions.cancel(name)
             waiter.resolve(None)
             return True
         if isinstance(step, requests.EndStep):
@@ -134,12 +157,14 @@ class Service(BaseService):
                 if owner != self._host.address:
                     return await self._forward(owner, requests.Relayed(name, attempt, step))
                 return await self._transactions.step(name, attempt, step, owned)
+            case requests.Peek():
+                return await self.run(request.as_step(self._host.address), owned)
             case requests.Hold(owner, name):
                 return await self._hold(owner, name)
             case Ping():
                 return None
             case Greet():
-                return await self._hello() | {"current": self._backend.peers.current}
+                return await self._hello() | {"current": self._backend.peers.current, "peeks": True}
             case requests.Read([call]):  # a stale one
                 return await self._backend.read(self._reads([call])[0], True)
             case requests.Settle(anchor, stamp):

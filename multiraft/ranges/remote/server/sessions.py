@@ -39,6 +39,9 @@ class Session:
         self._no_reads: trio.Event | None = None
         owned.add(self)
 
+    def cancel(self) -> None:
+        self.scope.cancel()
+
     @contextmanager
     def reading(self) -> Iterator[None]:
         """A read ends with its transaction, or it could take a lock afterwards."""
@@ -59,8 +62,9 @@ class Session:
             return
         if self._is_posted:  # which client has sent it is not known, but a frozen one has sent nothing since
             lapsed = [each for each in lapsed if each.shares_key(tx._holder) and self.used_at < each.until]
-        late = [each for each in self.owned if getattr(each.steps.tx, "_holder", None) in lapsed]
-        alike = late if self._is_posted else self.owned
+        sessions = [each for each in self.owned if isinstance(each, Session)]  # see peeks.py for the others
+        late = [each for each in sessions if getattr(each.steps.tx, "_holder", None) in lapsed]
+        alike = late if self._is_posted else sessions
         if late and max(each.used_at for each in alike) < trio.current_time() - LEASE_S:
             tx._holder.release()
 
