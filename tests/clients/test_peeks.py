@@ -1,8 +1,11 @@
 """A small transaction needs no session, and its reads are validated however it ends."""
 
+from functools import partial
+
 import pytest
 import trio
 
+from multiraft import HostConfig
 from multiraft.ranges.remote.server.sessions import Sessions
 from tests.clients.network import Network
 from tests.ranges.hosts import FUNCTIONS, add, until
@@ -75,6 +78,18 @@ async def test_a_peeked_key_that_changes_repeats_the_body(fleet, monkeypatch, ke
     assert len(seen) == 2
     assert int(await stage.local.get(b"y") or 0) == (0 if then == "nothing" else 7)
     assert await stage.is_clean()
+
+
+@simulated
+async def test_the_first_key_that_it_reads_stays_the_anchor(fleet, monkeypatch):
+    async def body(tx):
+        tx.put(key, await tx.get(b"a"))
+
+    config = partial(HostConfig, max_proposal_bytes=4096)  # too little for the long key as the anchor
+    monkeypatch.setattr("tests.ranges.simulated_cluster.HostConfig", config)
+    stage, key = await Stage().start(fleet, monkeypatch), b"c" * 1400
+    await stage.db.transact(body)
+    assert (stage.sessions, await stage.local.get(key)) == (0, b"1")
 
 
 @pytest.mark.parametrize("cut_after_s", [0.0001, 0.0006, 0.002])

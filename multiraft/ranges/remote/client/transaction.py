@@ -172,8 +172,10 @@ class _Session:
         return self._last_end, error
 
     async def _commit_as_batch(self, tx: _ClientTransaction, calls: Sequence[Call]) -> requests.EndReply:
-        anchor = self._begin.anchor = first_key(calls)
+        anchor = self._begin.anchor or b""
         self.stamp = self.hosts.stamp(anchor, calls)
+        if len(self.stamp) == 2 and anchor != first_key(calls):  # a write's default is another one
+            self.stamp.append(anchor)
         watches = [(key, max(version, 0)) for key, version in tx.peeked]
         commit = requests.Commit(calls, watches, self.stamp, self._name)
         try:
