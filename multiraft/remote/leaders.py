@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import Any, Final
 
@@ -22,7 +23,7 @@ from multiraft.remote import wire
 from multiraft.remote.driver import Driver
 from multiraft.remote.failures import Failed, is_stranger
 from multiraft.remote.hints import Hints
-from multiraft.remote.link import TICKS, Link, Request
+from multiraft.remote.link import POLLS, TICKS, Link, Request
 from multiraft.remote.messages import Hint
 from multiraft.remote.settings import Remote
 
@@ -31,9 +32,11 @@ LINKS_MAX: Final = 64
 PATIENCE: Final = 0.2
 PATIENCE_S_MIN: Final = 1.0
 """A hinted host may be silent for this part of `attempt_s`, but for no less than so long."""
-PING_TIMES, BUSY_S = TICKS, 5.0
-"""And for this multiple of what a ping has taken within so long, up to half of `attempt_s`: repeats add to
+REPLY_TIMES, BUSY_S = TICKS, 5.0
+"""And for this multiple of what replies have taken within so long, up to half of `attempt_s`: repeats add to
 a busy host's load. Pings are timed in ticks, so one that takes a tick keeps the patience as it is."""
+QUEUE_MIN: Final = 8
+"""So many slow calls show a busy host, as a slow ping does. Fewer may be waiting for locks."""
 
 
 class Leaders:
@@ -138,8 +141,18 @@ class HintedLink(Link):
         self.retire()
 
     def _tick(self) -> None:
-        self.used_at = time.monotonic()
+        self.used_at, has_served = time.monotonic(), self._has_served
         super()._tick()
+        calls = (each for each in self._sent.values() if each.lane != POLLS)
+        if has_served and (queued := next(islice(calls, QUEUE_MIN - 1, None), None)) is not None:
+            self._note_delay(self.used_at - queued.queued_at)
+            self._extend_deadlines()
+            self._flush_soon()  # for the next tick
+
+    def _note_delay(self, seconds: float) -> None:
+        wanted_s = min(REPLY_TIMES * seconds, self._leaders.remote.attempt_s / 2)
+        if wanted_s >= self._remote.attempt_s:
+            self._set_patience(wanted_s)
 
     def _send_ping(self) -> None:
         """Only for requests that are slow: a host has many more clients than those that dialled it."""
@@ -155,9 +168,7 @@ class HintedLink(Link):
         if is_first := self.hello is None:  # until now no call has waited, so a busy host could take its time
             self._set_patience(0.0)
         elif ping.error is None:
-            wanted_s = min(PING_TIMES * (self._now - ping.sent_at), shared.attempt_s / 2)
-            if wanted_s >= self._remote.attempt_s:
-                self._set_patience(wanted_s)
+            self._note_delay(self._now - ping.sent_at)
         super()._pinged(ping)
         if self._may_return and self.closed is None and ping.error is None:
             hello, self._may_return = self.hello or {}, False

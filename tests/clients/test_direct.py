@@ -232,6 +232,33 @@ async def test_a_leader_that_returns_results_is_seldom_pinged(fleet, monkeypatch
     assert 1 <= len(pings) <= 3
 
 
+@pytest.mark.parametrize(("reply_s", "servers"), [(0.4, [1]), (0.05, [0, 1])])
+@simulated
+async def test_so_may_one_that_has_a_queue_and_gets_no_pings(fleet, monkeypatch, reply_s, servers):
+    async def pause_under_load():
+        async with trio.open_nursery() as nursery:
+            for _ in range(200):
+                nursery.start_soon(db.call, add, b"h", 1)
+                await trio.sleep(0.005)
+            for _ in range(5):
+                await trio.sleep(0.3)
+                stage.network.held.setdefault(stage.hosts[1], [])
+                nursery.start_soon(db.call, add, b"h", 1)
+            await trio.sleep(0.4)
+            stage.network.release(stage.hosts[1])
+
+    def start_late(connection, request, real=Connection.start_admitted):
+        if request.message.is_write:
+            fleet.world.after(reply_s, lambda: real(connection, request))
+        else:
+            real(connection, request)
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    monkeypatch.setattr(Connection, "start_admitted", start_late)
+    assert await stage.servers(pause_under_load()) == servers
+    assert await db.get(b"h") == b"205"
+
+
 @simulated
 async def test_a_hung_leader_costs_one_short_wait_and_nothing_is_applied_twice(fleet, monkeypatch):
     async def refused(**options):
