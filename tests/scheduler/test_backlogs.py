@@ -1,9 +1,11 @@
 """A backlog reaches its machine in pieces that are sized by time, and by the bytes of their results."""
 
 from contextlib import contextmanager
+from math import inf
 
 import pytest
 
+from multiraft.cluster.control.overseer import Overseer
 from multiraft.interfaces import Machines
 from multiraft.liveness.leader_balance import SETTLE_TIMEOUTS
 from multiraft.messages import MessageType
@@ -238,3 +240,16 @@ def test_a_restarted_host_asks_for_no_leadership_that_would_wait_behind_a_backlo
     assert asking() == ({idle} if where == "pool" else set())
     lab.work_off()
     assert asking() == (set() if where == "pool" else {idle})
+
+
+async def test_a_report_before_the_first_append_does_not_hide_a_backlog_from_the_planner():
+    lab = Lab("worker")
+    lab.host.create(7, hosts=3)
+    lab.start(lab.host.power_cut())
+    host, overseer = lab.host, Overseer.__new__(Overseer)
+    overseer._host, overseer._catch_up = host.scheduler, (-1, inf)
+    group = host.scheduler.groups[7]
+    assert overseer._has_caught_up()  # its group may have no majority
+    host.hear(group, 2, MessageType.APP, term=2, commit=1000, index=1000, log_term=2)
+    host.settle()
+    assert not overseer._has_caught_up()

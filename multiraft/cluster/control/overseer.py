@@ -274,14 +274,16 @@ class Overseer:
 
     def _has_caught_up(self) -> bool:
         """Whether the backlog from before the start is applied, or is stuck. Leaders would wait behind it."""
-        if self._catch_up is not None:
-            found = (each for each in self._host.groups.values() if each.catching_up and each.failed is None)
-            behind, now = [each.applied for each in found if not each.caught_up], trio.current_time()
-            if sum(behind) != self._catch_up[0]:
-                self._catch_up = sum(behind), now
-            if not behind or now >= self._catch_up[1] + STUCK_S:
-                self._catch_up = None
-        return self._catch_up is None
+        if self._catch_up is None:
+            return True
+        found = [each for each in self._host.groups.values() if each.catching_up and each.failed is None]
+        behind, now = [each.applied for each in found if not each.caught_up], trio.current_time()
+        if not behind or sum(behind) != self._catch_up[0]:
+            self._catch_up = sum(behind), now
+        # A replica that has not heard from its leader yet does not know what it has missed.
+        if not any(each.catching_up for each in found) or now >= self._catch_up[1] + STUCK_S:
+            self._catch_up = None
+        return not behind or self._catch_up is None
 
     async def _made(self, number: int, directory: Group) -> Report:
         heard = {self._number_at(address) for address in await self._host.heard()}
