@@ -143,7 +143,8 @@ class HintedLink(Link):
     def _tick(self) -> None:
         self.used_at, has_served = time.monotonic(), self._has_served
         super()._tick()
-        calls = (each for each in self._sent.values() if each.lane != POLLS)
+        # Pings and withdrawals were never queued.
+        calls = (each for each in self._sent.values() if each.queued_at and each.lane != POLLS)
         if has_served and (queued := next(islice(calls, QUEUE_MIN - 1, None), None)) is not None:
             self._note_delay(self.used_at - queued.queued_at)
             self._extend_deadlines()

@@ -260,6 +260,22 @@ async def test_so_may_one_that_has_a_queue_and_gets_no_pings(fleet, monkeypatch,
 
 
 @simulated
+async def test_a_ping_behind_a_few_calls_is_no_sign_of_a_queue(fleet, monkeypatch):
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    link = db.links._leaders.links[address_of(stage.hosts[1])]
+    await db.get(b"h")
+    stage.network.held[stage.hosts[1]] = []
+    async with trio.open_nursery() as nursery:
+        for _ in range(leaders.QUEUE_MIN - 1):
+            nursery.start_soon(db.get, b"h")
+        await trio.sleep(0.001)
+        leaders.Link._send_ping(link)
+        await trio.sleep(0.2)
+        assert link._remote.attempt_s == leaders.PATIENCE_S_MIN
+        stage.network.release(stage.hosts[1])
+
+
+@simulated
 async def test_a_hung_leader_costs_one_short_wait_and_nothing_is_applied_twice(fleet, monkeypatch):
     async def refused(**options):
         with pytest.raises(Abort):
