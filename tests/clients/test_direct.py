@@ -234,7 +234,7 @@ async def test_a_leader_that_returns_results_is_seldom_pinged(fleet, monkeypatch
 
 @pytest.mark.parametrize(("reply_s", "servers"), [(0.4, [1]), (0.05, [0, 1])])
 @simulated
-async def test_so_may_one_that_has_a_queue_and_gets_no_pings(fleet, monkeypatch, reply_s, servers):
+async def test_a_leader_with_a_queue_may_be_silent_for_longer(fleet, monkeypatch, reply_s, servers):
     async def pause_under_load():
         async with trio.open_nursery() as nursery:
             for _ in range(200):

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from multiraft import HostConfig
+from multiraft.ranges import WatchConflict
 from multiraft.ranges.remote.server.sessions import Sessions
 from tests.clients.network import Network
 from tests.ranges.hosts import FUNCTIONS, add, until
@@ -121,4 +122,37 @@ async def test_its_turn_ends_when_it_is_abandoned(fleet, monkeypatch, leaves):
         if leaves == "client":
             stage.db.links.close()
         nursery.cancel_scope.cancel()
+    assert await stage.is_clean()
+
+
+@simulated
+async def test_a_late_copy_of_a_commit_that_has_conflicted_is_not_applied(fleet, monkeypatch):
+    async def body(tx):
+        if await tx.get(b"missing") is None:
+            await stage.local.put(b"missing", b"1")
+            tx.put(b"y", b"never")
+
+    stage, sent = await Stage().start(fleet, monkeypatch), []
+    real = stage.service.start
+    monkeypatch.setattr(stage.service, "start", lambda each, *rest: sent.append(each) or real(each, *rest))
+    await stage.db.transact(body)
+    await stage.local.delete(b"missing")  # its watch holds again
+    (commit,) = (each for each in sent if each.method == "commit")
+    with pytest.raises(WatchConflict):
+        await stage.service.run(commit)
+    assert await stage.local.get(b"y") is None
+
+
+@simulated
+async def test_turns_are_bounded_and_a_forgotten_one_still_commits(fleet, monkeypatch):
+    async def nested(tx, key, *others):
+        await increment(tx, key)
+        assert len(stage.service._transactions.peeking.turns) == 1
+        if others:
+            await stage.db.transact(nested, *others)
+
+    monkeypatch.setattr("multiraft.ranges.remote.server.peeks.TURNS_MAX", 1)
+    stage = await Stage().start(fleet, monkeypatch)
+    await stage.db.transact(nested, b"a", b"z")
+    assert await stage.local.get_many([b"a", b"z"]) == [b"2", b"2"]
     assert await stage.is_clean()
