@@ -25,7 +25,18 @@ import psutil
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.measure import ROOT, Bench, Figures, Missing, Row, RunFailed, arguments, percentile, summed_up
+from bench.measure import (
+    ROOT,
+    Bench,
+    Figures,
+    Missing,
+    Others,
+    Row,
+    RunFailed,
+    arguments,
+    percentile,
+    summed_up,
+)
 from bench.peers.bank import add
 from bench.peers.postgres import open_postgres
 from bench.peers.processes import Servers
@@ -103,7 +114,7 @@ class System:
     def __init__(self, operation: Any, pids: Sequence[int]) -> None:
         self._operation, self._servers, self.added = operation, [*map(psutil.Process, pids)], 0
 
-    def _cpu_s(self) -> float:
+    def cpu_s(self) -> float:
         return sum(sum(each.cpu_times()[:4]) for top in self._servers for each in [top, *top.children()])
 
     async def measure(
@@ -117,14 +128,14 @@ class System:
                 latencies.append(time.perf_counter() - sent)
 
         latencies: list[float] = []
-        servers_s, client_s, began = self._cpu_s(), time.process_time(), time.perf_counter()
+        servers_s, client_s, began = self.cpu_s(), time.process_time(), time.perf_counter()
         await asyncio.gather(*(call_in_turn(links[each % len(links)]) for each in range(callers)))
         count = len(latencies)
         self.added += count * (workload in ("call", "hot"))
         return {
             "per_second": count / (time.perf_counter() - began),
             "client_cpu_us": (time.process_time() - client_s) / count * 1e6,
-            "server_cpu_us": (self._cpu_s() - servers_s) / count * 1e6,
+            "server_cpu_us": (self.cpu_s() - servers_s) / count * 1e6,
             "p50_ms": 1e3 * percentile(sorted(latencies), 0.5),
             "slowest": max(latencies) * count / sum(latencies),
         }
@@ -154,11 +165,12 @@ async def compare(
             runs: list[Figures] = []
             for _ in range(options.runs):
                 run: dict[str, float] = {}
+                others = Others(lambda: one.cpu_s() + spread.cpu_s() + theirs.cpu_s())
                 for name, turn in turns.items():
                     found = await turn(workload, callers, options.seconds, accounts)
                     run |= {f"{name}_{figure}": value for figure, value in found.items()}
                     run[f"{name}_ratio"] = found["per_second"] / run["postgres_per_second"]
-                runs.append(run)
+                runs.append({**run, "others_percent": round(others.percent(), 1)})
             rows.append(({"workload": workload, "callers": callers, "accounts": accounts}, runs))
         total = sum(
             [int(value) for client in clients[:2] async for name, value in client.scan() if name.isdigit()]
@@ -175,8 +187,7 @@ async def main(question: str, options: Any) -> None:
         store = partial(open_store, groups=RANGES, keys=keys, flags=("--functions", "bench.peers.bank"))
         async with store(first) as one, store(second) as spread:  # their leaders end up on different hosts
             rows = await trio.to_thread.run_sync(asyncio.run, compare(options, [one, spread], *postgres))
-    for row, runs in rows:
-        bench.keep(row, summed_up(runs))
+    bench.keep_all([(row, summed_up(runs)) for row, runs in rows])
 
 
 def run(

@@ -25,6 +25,11 @@ from multiraft.cli.lab.machine import jiffies, machine
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "bench" / "results"
 
+QUIET_PERCENT = 10
+"""A run is disturbed if other programs use more of the machine."""
+SPAN_S_MIN = 1.0
+"""The kernel counts in ticks, so in a shorter run a single one would look like a disturbance."""
+
 Figures = Mapping[str, float]
 Row = Mapping[str, Any]
 
@@ -52,18 +57,22 @@ def _git(*arguments: str) -> str:
 
 
 class Others:
-    """How busy the machine was with anything but us and the processes we waited for."""
+    """How busy the machine was with anything but us and the processes we waited for.
 
-    def __init__(self) -> None:
-        self._busy, self._all, self._own = *jiffies(), _own_cpu_s()
+    `servers_s` returns the CPU time of our processes that keep running.
+    """
+
+    def __init__(self, servers_s: Callable[[], float] = lambda: 0.0) -> None:
+        self._servers_s = servers_s
+        self._busy, self._all, self._own = *jiffies(), _own_cpu_s() + servers_s()
         self._tick = 1 / os.sysconf("SC_CLK_TCK")
 
     def percent(self) -> float:
         """Of all cores together, since this object was made. What the hypervisor took counts too."""
         busy, total = jiffies()
         spent = (total - self._all) * self._tick
-        others = (busy - self._busy) * self._tick - (_own_cpu_s() - self._own)
-        return max(0.0, 100 * others / spent) if spent else 0.0
+        others = (busy - self._busy) * self._tick - (_own_cpu_s() + self._servers_s() - self._own)
+        return max(0.0, 100 * others / max(spent, SPAN_S_MIN))
 
 
 def _own_cpu_s() -> float:
@@ -153,11 +162,9 @@ class Bench:
                     if run or not warmup:
                         seen[number].append(measured)
         _say("")
-        for number, (row, _) in enumerate(rows):
-            if number in failures:
-                print(f"{label(row)}\n    not measured: {failures[number]}", flush=True)
-            else:
-                self.keep(row, summed_up(seen[number]))
+        for number, reason in failures.items():
+            print(f"{label(rows[number][0])}\n    not measured: {reason}", flush=True)
+        self.keep_all([(row, summed_up(seen[at])) for at, (row, _) in enumerate(rows) if at not in failures])
         failed = sum(isinstance(each, RunFailed) for each in failures.values())
         if failed:
             sys.exit(f"{failed} of {len(rows)} rows could not be measured")
@@ -170,17 +177,32 @@ class Bench:
             parts = once()
             busy = round(others.percent(), 1)
             seen.append([(row, {**figures, "others_percent": busy}) for row, figures in parts])
-        for same in zip(*seen, strict=True):
-            self.keep(same[0][0], summed_up([figures for _, figures in same]))
+        rows = zip(*seen, strict=True)
+        self.keep_all([(same[0][0], summed_up([figures for _, figures in same])) for same in rows])
 
     def keep(self, row: Row, figures: Mapping[str, Figure]) -> None:
-        """Print one row; append it to results/ if that was asked for."""
-        print(label(row))
-        width = max(map(len, figures))
-        for name, figure in figures.items():
-            print(f"    {name:<{width}}  {figure}")
+        self.keep_all([(row, figures)])
+
+    def keep_all(self, rows: Sequence[tuple[Row, Mapping[str, Figure]]]) -> None:
+        """Print the rows; append them to results/ if that was asked for.
+
+        After a disturbed run the script ends with an error and records no row, as tables compare their rows.
+        """
+        for row, figures in rows:
+            print(label(row))
+            width = max(map(len, figures))
+            for name, figure in figures.items():
+                print(f"    {name:<{width}}  {figure}")
         sys.stdout.flush()
-        if self._record:
+        if not self._record:
+            return
+        for row, figures in rows:
+            if (others := figures.get("others_percent")) and others.high > QUIET_PERCENT:
+                sys.exit(
+                    f"not recorded: other programs used {others.high:g}% of the machine during a run of "
+                    f"'{label(row)}', and the limit is {QUIET_PERCENT}%. Stop them and measure again"
+                )
+        for row, figures in rows:
             line = {
                 **self._head,
                 "row": dict(row),
@@ -217,7 +239,7 @@ def arguments(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--runs", type=int, default=runs, help=f"default: {runs}")
-    parser.add_argument("--record", action="store_true", help="append the figures to bench/results/")
+    parser.add_argument("--record", action="store_true", help="append undisturbed figures to bench/results/")
     if seconds is not None:
         parser.add_argument(
             "--seconds", type=float, default=seconds, help=f"of each run; default: {seconds:g}"

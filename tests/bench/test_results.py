@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,7 @@ MACHINE = {
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Bench:
     monkeypatch.setattr(measure, "RESULTS", tmp_path)
     monkeypatch.setattr(measure, "machine", lambda: MACHINE)
+    monkeypatch.setattr(measure, "jiffies", lambda: (0, 0))  # other tests keep the machine busy
     return Bench("work", argparse.Namespace(runs=3, record=True))
 
 
@@ -75,6 +77,33 @@ def test_a_row_that_fails_is_tried_once_and_spoils_no_other(bench: Bench) -> Non
         bench.measure([({"work": "bad"}, fails), ({"work": "good"}, lambda: {"us": 1})])
     assert tries == 1
     assert [line["row"]["work"] for line in newest("work")] == ["good"]
+
+
+@pytest.mark.parametrize("in_parts", [False, True])
+@pytest.mark.parametrize(("record", "busy", "rows"), [(True, 5, 2), (True, 16, 0), (False, 16, 0)])
+def test_one_disturbed_run_keeps_a_table_from_being_recorded(
+    bench, monkeypatch, capsys, in_parts, record, busy, rows
+):
+    ticks, percents = [0, 0], [0, busy, 0]
+    monkeypatch.setattr(measure, "jiffies", lambda: tuple(ticks))
+    bench = Bench("work", argparse.Namespace(runs=3, record=record))
+
+    def once():
+        ticks[:] = ticks[0] + 10**6 * percents.pop(), ticks[1] + 10**8
+        return {"us": 1}
+
+    is_refused = record and not rows
+    with (
+        pytest.raises(SystemExit, match="not recorded: other programs used 16%")
+        if is_refused
+        else nullcontext()
+    ):
+        if in_parts:
+            bench.measure_parts(lambda: [({"work": "x"}, {"us": 1}), ({"work": "y"}, once())])
+        else:
+            bench.measure([({"work": "x"}, lambda: {"us": 1}), ({"work": "y"}, once)], warmup=False)
+    assert len(recorded("work")) == rows
+    assert "work y" in capsys.readouterr().out
 
 
 def test_what_is_not_installed_is_left_out(bench: Bench, capsys: pytest.CaptureFixture[str]) -> None:
