@@ -29,10 +29,12 @@ class Hints:
     Attributes:
         leaders: The client address of its leader; None means the host that the client dialled.
         lacking: None if the dialled host has said that it has a replica, else where the key's range starts.
+        has_leaders: False only if all keys go to the dialled host, so that calls need not look theirs up.
     """
 
     def __init__(self) -> None:
         self.leaders, self.lacking, self._bytes = SpanMap[str | None](None), SpanMap[bytes | None](b""), 0
+        self.has_leaders = False
         self._pauses: dict[str, Backoff] = {}
         self._rechecked, self._rechecked_at = dict[bytes | None, float](), -inf
         self._due: dict[bytes | None, bytes] = {}
@@ -51,6 +53,7 @@ class Hints:
         if self.leaders.pieces(start, end) != [(start, end, address)]:
             self._bytes += size + len(address or "")
             self.leaders.set(start, end, address)
+            self.has_leaders = address is not None or self.leaders.around(start) != (b"", None)
         lacking = None if has_replica else start
         if has_replica is not None and self.lacking.pieces(start, end) != [(start, end, lacking)]:
             self._bytes += size

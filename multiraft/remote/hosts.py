@@ -81,8 +81,10 @@ class Hosts:
         return link
 
     def link_for(self, request: Message, retry: Retry) -> Link:
-        link = self._leaders.links and self.hinted(request.routing_key(), retry, request.is_stale)
-        return link or self.link()
+        if not self._leaders.hints.has_leaders:
+            retry.is_direct = False
+            return self.link()
+        return self.hinted(request.routing_key(), retry, request.is_stale) or self.link()
 
     def _link_to(self, host: str) -> Link:
         link = self._current.get(host)
