@@ -19,6 +19,8 @@ from multiraft.transport.entrance import Stream
 from multiraft.transport.http2 import Receiving
 
 READ_BYTES: Final = 1 << 16
+BURST_BYTES: Final = 1 << 20
+"""The size of a read that follows a large one. For a small frame, so large a buffer would cost too much."""
 BACKLOG_BYTES_MAX: Final = 4 << 20
 """Frames that hypercorn has not read yet. Above this the connection ends."""
 
@@ -59,6 +61,7 @@ class AcceptedStream:
         self._data = b""
         """Of the lane."""
         self._ended = False
+        self._read_bytes = READ_BYTES
         self._reading: trio.CancelScope | None = None
         """hypercorn's read of the socket, while there is one."""
         self._left: trio.Event | None = None
@@ -149,9 +152,11 @@ class AcceptedStream:
     def _read(self, file: int, offer: Callable[[bytes], bool]) -> bool:
         """A step: the socket can be read."""
         try:
-            self._put(os.read(file, READ_BYTES))
+            data = os.read(file, self._read_bytes)
         except BlockingIOError:
             return False
+        self._read_bytes = BURST_BYTES if len(data) >= READ_BYTES else READ_BYTES
+        self._put(data)
         if self._others or not self._receiving.stream:
             return True
         data, self._data = self._data, b""

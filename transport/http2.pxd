@@ -11,5 +11,5 @@ cdef class Receiving:
     cdef public object stream
 
     cpdef feed(self, data)
-    cpdef _cut(self)
+    cpdef _cut(self, rest)
     cpdef _take_data(self, whole, size, others, taken)

@@ -77,10 +77,11 @@ class Sending:
         self._of_connection -= size
         if size <= self.frame_bytes:
             return size.to_bytes(3, "big") + self._tail + payload
-        starts = range(0, size, self.frame_bytes)
-        return b"".join(
-            frame(DATA, 0, self._stream, payload[start : start + self.frame_bytes]) for start in starts
-        )
+        parts: list[bytes | memoryview] = []
+        for start in range(0, size, self.frame_bytes):
+            part = memoryview(payload)[start : start + self.frame_bytes]
+            parts += len(part).to_bytes(3, "big"), self._tail, part
+        return b"".join(parts)
 
     def receive(self, data: bytes) -> bytes:
         """Take what the other side says; return what to answer.
@@ -237,6 +238,8 @@ class Receiving:
                 return b"", data[HEAD_BYTES:]
         if self._passing:
             return data, b""
+        if self._started and not self._rest:
+            return self._cut(memoryview(data))
         self._rest += data
         if not self._started:
             if PREFACE.startswith(self._rest[: len(PREFACE)]):
@@ -244,34 +247,35 @@ class Receiving:
                     return b"", b""
                 self._started = True
                 del self._rest[: len(PREFACE)]
-                others, taken = self._cut()
+                others, taken = self._cut(memoryview(self._rest))
                 return PREFACE + others, taken
             return self._pass_all(), b""
-        return self._cut()
+        return self._cut(memoryview(self._rest))
 
-    def _cut(self) -> tuple[bytes, bytes]:
-        rest = self._rest
-        others, taken = bytearray(), bytearray()
-        start, end = 0, len(rest)
+    def _cut(self, rest: memoryview) -> tuple[bytes, bytes]:
+        """`rest` is all that has not been cut. Its DATA is copied once."""
+        others = bytearray()
+        taken: list[memoryview] = []
+        start, end, size = 0, len(rest), 0
         while end - start >= HEAD_BYTES:
             size = int.from_bytes(rest[start : start + 3], "big")
-            if size > self._frame_bytes:
-                del rest[:start]
-                return bytes(others + self._pass_all()), bytes(taken)  # the library refuses it
             after = start + HEAD_BYTES + size
-            if end < after:
+            if size > self._frame_bytes or end < after:
                 break
-            whole = bytes(rest[start:after])
+            whole = rest[start:after]
             if whole[3] == DATA:
                 self._take_data(whole, size, others, taken)
             else:
                 self._look_at(whole)
                 others += whole
             start = after
-        del rest[:start]
-        return bytes(others), bytes(taken)
+        if start or not self._rest:
+            self._rest = bytearray(rest[start:])
+        if size > self._frame_bytes:
+            others += self._pass_all()  # the library refuses it
+        return bytes(others), b"".join(taken)
 
-    def _take_data(self, whole: bytes, size: int, others: bytearray, taken: bytearray) -> None:
+    def _take_data(self, whole: memoryview, size: int, others: bytearray, taken: list[memoryview]) -> None:
         flags, stream = whole[4], int.from_bytes(whole[5:HEAD_BYTES], "big") & WINDOW_MAX
         padding = whole[HEAD_BYTES] + 1 if flags & PADDED and size else 0
         if not self.stream or stream != self.stream:
@@ -284,12 +288,12 @@ class Receiving:
         else:
             self._unread += size
             last = HEAD_BYTES + size - max(0, padding - 1)
-            taken += whole[HEAD_BYTES + (1 if padding else 0) : last]
+            taken.append(whole[HEAD_BYTES + (1 if padding else 0) : last])
             if flags & END_STREAM:
                 others += frame(DATA, END_STREAM, self.stream)
                 self.give_back()
 
-    def _look_at(self, whole: bytes) -> None:
+    def _look_at(self, whole: memoryview) -> None:
         """Whether a frame for the library begins a request, or ends ours."""
         kind, stream = whole[3], int.from_bytes(whole[5:HEAD_BYTES], "big") & WINDOW_MAX
         if kind not in (HEADERS, RST_STREAM):
@@ -302,8 +306,7 @@ class Receiving:
         self._requests += 1
 
     def _pass_all(self) -> bytes:
-        data = bytes(self._rest)
-        self._rest.clear()
+        data, self._rest = bytes(self._rest), bytearray()
         self._passing = True
         self.give_back()
         return data
