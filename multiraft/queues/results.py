@@ -9,11 +9,13 @@ are out and who was woken last had a turn, and makes one run, as it would have o
 
 It takes all three. Pieces without passes between them only spread the thousand tasks over as many turns
 as the others need; and runs as small as the pieces cost the group more than the pauses do.
+
+A group that is alone gets very many results in halves, and proposes in between. Its leader then runs the
+tasks of one half while the other half is replicated, instead of idling for each round trip.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection
 from typing import Final
 
@@ -28,6 +30,9 @@ to have them wait for each other would cost a third of their throughput."""
 
 PAUSE_PASSES: Final = 3
 """Passes between two pieces: about what a frame takes, out or in."""
+
+HALVED_PIECES: Final = 3
+"""A group that is alone gets more results than so many pieces in halves. Smaller runs would cost too much."""
 
 COMPANY_TICKS: Final = 10
 """Ticks for which a group has company after another one was seen to have business."""
@@ -56,17 +61,21 @@ class Results:
             self._company_until = tick + COMPANY_TICKS
         self._latest, self._latest_at = first, tick
 
+    def has_company(self, tick: int) -> bool:
+        return tick < self._company_until
+
     def hand_out(self, tick: int) -> None:
-        """Called once a pass. Hand out each group's next piece if one is due, or all results if no other
-        group has business."""
+        """Called once a pass. Hand out each group's next piece, if one is due."""
         groups = self.groups
         for group in [*groups]:
             if not group.proposals.outcomes:
                 self._done(group)
-        if tick >= self._company_until:
+        if not self.has_company(tick):
             for group in [*groups]:
-                group.proposals.hand_out(sys.maxsize)
-                self._done(group)
+                count = len(group.proposals.outcomes or ())
+                group.proposals.hand_out(count if count <= HALVED_PIECES * self.piece else count // 2)
+                if not group.proposals.outcomes:
+                    self._done(group)
         elif self._pause:
             self._pause -= 1
         elif groups:

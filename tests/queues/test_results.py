@@ -106,6 +106,19 @@ def test_alone_all_at_once(alone: Load, ticks: int) -> None:
     assert alone.busy.proposals.outcomes is None
 
 
+def test_alone_the_first_half_proposes_again_while_the_second_waits(alone):
+    alone.propose(alone.busy, 4 * PIECE_WAITERS)
+    alone.until_told()
+    assert len(alone.order) == 2 * PIECE_WAITERS
+    runs = alone.host.scheduler.statistics().proposed_runs
+    alone.propose(alone.busy, 2 * PIECE_WAITERS, "again")
+    alone.host.run_pass()
+    assert alone.host.scheduler.statistics().proposed_runs == runs + 1
+    alone.cluster.settle()
+    assert alone.order == [None] * 4 * PIECE_WAITERS + ["again"] * 2 * PIECE_WAITERS
+    assert alone.busy.proposals.outcomes is None
+
+
 def test_a_group_is_no_company_to_itself(alone: Load) -> None:
     for _ in range(3):
         alone.order.clear()
