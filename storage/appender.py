@@ -18,9 +18,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from typing import Final
-from zlib import crc32
 
 import attrs
+from zlib_ng.zlib_ng import crc32
 
 from multiraft.errors import NO_ROOM, StorageFailed
 from multiraft.interfaces import File, Files

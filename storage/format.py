@@ -11,10 +11,10 @@ import enum
 import struct
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, cast
-from zlib import crc32
 
 import attrs
 import cbor2
+from zlib_ng.zlib_ng import crc32
 
 from multiraft import cbor
 from multiraft.messages import ConfState, EntryKind, HardState, Run, Snapshot

@@ -17,9 +17,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Final
-from zlib import crc32
 
 import attrs
+from zlib_ng.zlib_ng import crc32
 
 from multiraft.errors import StorageFailed
 from multiraft.interfaces import UNKNOWN_GROUPS, File, Files, Random

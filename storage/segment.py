@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
-from zlib import crc32
 
 import attrs
+from zlib_ng.zlib_ng import crc32
 
 from multiraft.interfaces import File
 from multiraft.storage.format import (

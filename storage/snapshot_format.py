@@ -11,10 +11,10 @@ import struct
 from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final
-from zlib import crc32
 
 import attrs
 import cbor2
+from zlib_ng.zlib_ng import crc32
 
 from multiraft import cbor
 from multiraft.interfaces import File
