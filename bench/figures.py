@@ -51,20 +51,24 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="one short run of each row")
-    parser.add_argument("--fresh", action="store_true", help="forget what was recorded before")
+    parser.add_argument(
+        "--fresh", action="store_true", help="replace the results of each table that succeeds"
+    )
     parser.add_argument("--groups-max", type=int, default=100_000, help="most groups for idle and many")
     parser.add_argument("--only", choices=QUESTIONS, nargs="+", default=QUESTIONS)
     options = parser.parse_args()
     failed = []
     for question in options.only:
         print(f"\n== {question}", flush=True)
-        if options.fresh:
-            (HERE / "results" / f"{question}.jsonl").unlink(missing_ok=True)
+        results = HERE / "results" / f"{question}.jsonl"
+        old_bytes = results.stat().st_size if options.fresh and results.exists() else 0
         began = time.monotonic()
         codes = [subprocess.call(each) for each in commands(question, options.quick, options.groups_max)]
         print(f"({time.monotonic() - began:.0f} s)", flush=True)
         if any(codes):
             failed.append(question)
+        elif old_bytes and (new := results.read_bytes()[old_bytes:]):
+            results.write_bytes(new)
     if failed:
         sys.exit(f"not all could be measured: {', '.join(failed)}")
 

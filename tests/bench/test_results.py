@@ -5,12 +5,12 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import pytest
 
-from bench import measure
+from bench import figures, measure
 from bench.figures import QUESTIONS
 from bench.measure import Bench, Figure, Figures, Missing, RunFailed, percentile, recorded, summed_up
 from bench.tables import PAGES, TABLES, filled_in, newest, speed
@@ -115,6 +115,18 @@ def test_what_is_not_installed_is_left_out(bench: Bench, capsys: pytest.CaptureF
     bench.measure([({"work": "bad"}, missing)])
     assert "install it" in capsys.readouterr().out
     assert newest("work") == []
+
+
+@pytest.mark.parametrize(("script", "left"), [("exit 1", "old"), ("true", "old"), ("printf new >>$0", "new")])
+def test_fresh_figures_replace_old_ones_only_when_they_are_recorded(tmp_path, monkeypatch, script, left):
+    (results := tmp_path / "results" / "idle.jsonl").parent.mkdir()
+    results.write_text("old")
+    monkeypatch.setattr(figures, "HERE", tmp_path)
+    monkeypatch.setattr(figures, "commands", lambda *_: [["sh", "-c", script, results]])
+    monkeypatch.setattr("sys.argv", ["figures.py", "--fresh", "--only", "idle"])
+    with suppress(SystemExit):
+        figures.main()
+    assert results.read_text() == left
 
 
 def test_make_figures_records_exactly_the_tables() -> None:
