@@ -53,7 +53,7 @@ class Hints:
         if self.leaders.pieces(start, end) != [(start, end, address)]:
             self._bytes += size + len(address or "")
             self.leaders.set(start, end, address)
-            self.has_leaders = address is not None or self.leaders.around(start) != (b"", None)
+            self.has_leaders = (self.leaders.get(b""), self.leaders.around(b"")) != (None, (b"", None))
         lacking = None if has_replica else start
         if has_replica is not None and self.lacking.pieces(start, end) != [(start, end, lacking)]:
             self._bytes += size

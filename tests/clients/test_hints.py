@@ -43,6 +43,20 @@ def test_the_table_is_bounded(monkeypatch):
     assert [table.may_connect(each, 0) for each in ("a:0", "a:1999")] == [True, False]
 
 
+def test_lookups_are_skipped_only_while_no_key_has_a_hint():
+    table = hints.Hints()
+    for start, end, address, has_leaders in [
+        (b"", None, "a:1", True),
+        (b"b", b"a", None, True),
+        (b"", b"m", None, True),
+        (b"m", None, None, False),
+        (b"c", b"d", "a:1", True),
+        (b"", None, None, False),
+    ]:
+        table.learn(start, end, address)
+        assert table.has_leaders is has_leaders
+
+
 def without_replicas(count):
     table, keys = hints.Hints(), [b"%03d" % number for number in range(count)]
     for key in keys:
