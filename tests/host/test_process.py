@@ -8,7 +8,9 @@ import weakref
 from collections.abc import Iterator
 
 import pytest
+import trio
 
+from multiraft import open_host
 from multiraft.host import process
 from multiraft.host.process import (
     GC_THRESHOLDS,
@@ -21,6 +23,8 @@ from multiraft.host.process import (
     tuned,
 )
 from multiraft.runtime import frozen
+from tests.host.helpers import config
+from tests.scheduler.work_cluster import Tally
 
 
 def settings() -> tuple[float, tuple[int, int, int]]:
@@ -284,6 +288,18 @@ def test_thresholds_that_the_program_sets_meanwhile_stay():
 
 class Slotted:
     __slots__ = ("parts",)
+
+
+async def test_an_idle_log_keeps_no_removed_group_alive(tmp_path):
+    async with open_host(config(tmp_path), lambda _: Tally()) as opened:
+        await opened.create_group(1)
+        await opened.group(1).read_barrier()
+        freed = weakref.ref(opened.group(1).machine)
+        await opened.remove_group(1)
+        with trio.fail_after(20):
+            while freed() is not None:
+                await trio.sleep(0.3)
+                gc.collect()
 
 
 def test_a_removed_group_is_freed_without_a_full_collection(host):
