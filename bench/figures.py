@@ -2,8 +2,8 @@
 
     python bench/figures.py [--quick] [--fresh] [--groups-max 1000] [--only scaling]
 
-Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about an
-hour on an idle machine. `--quick` makes one short run of each row. Close everything else before.
+Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about two
+hours on an idle machine. `--quick` makes one short run of each row. Close everything else before.
 """
 
 from __future__ import annotations
@@ -35,8 +35,9 @@ QUESTIONS = tuple(QUICK)
 
 
 def commands(question: str, quick: bool, groups_max: int) -> list[list[str]]:
-    script = [sys.executable, str(HERE / f"bench_{question}.py"), "--record"]
-    made = [*script, "--runs", "1", *QUICK[question]] if quick else [*script]
+    runs = "1" if quick else "3"
+    script = [sys.executable, str(HERE / f"bench_{question}.py"), "--record", "--runs", runs]
+    made = [*script, *QUICK[question]] if quick else [*script]
     if question == "idle":
         made += ["--groups", *(str(each) for each in (10, 100, 1_000, 10_000) if each <= groups_max)]
     if question == "many":
