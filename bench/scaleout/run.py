@@ -164,6 +164,8 @@ async def load(store: Store, clock: Clock) -> dict[str, float]:
         await clients[0].put_many([(key(r, n), b"0") for r in range(store.ranges) for n in range(KEYS)])
         for _ in range(3):  # until hosts and clients know the leaders
             await asyncio.gather(*[db.get(key(each)) for db in clients for each in range(store.ranges)])
+            # A function's first calls on a host run in workers. In slow motion they would fill the whole run.
+            await asyncio.gather(*[clients[0].call(add, key(each), 0) for each in range(store.ranges)])
         await asyncio.to_thread(clock.slow_down)
         for name in ("put", "get", "batch"):
             figures[name], figures[f"{name}_frames"] = await measure(store, clients, name)
