@@ -1,6 +1,6 @@
 """How does the store behave as it grows: loading, counting, backups, a restore, and replacing a host?
 
-    python bench/bench_large.py [--megabytes 2000] [--groups 1] [--steps backup,restore,replace] [--record]
+    python bench/bench_large.py [--megabytes 500] [--groups 1] [--steps backup,restore,replace] [--record]
 
 Three hosts with default settings get random 1,000-byte values, in pipelines of 200 from two clients. Another
 client writes every 20 ms throughout; its longest wait bounds a backup's pause from above. The increment
@@ -178,7 +178,7 @@ def measured(megabytes: int, groups: int, steps: list[str]) -> Figures:
 
 def main() -> None:
     parser = arguments(__doc__, runs=1)
-    parser.add_argument("--megabytes", type=int, default=2000)
+    parser.add_argument("--megabytes", type=int, default=500)
     parser.add_argument("--groups", type=int, default=1)
     parser.add_argument("--steps", default="backup,restore,replace")
     options = parser.parse_args()

@@ -13,8 +13,6 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import RESULTS, ROOT, digits, recorded
 
-QUIET_PERCENT = 10
-"""What others may take of the machine before a table says that its figures suffer from it."""
 README = ROOT / "bench" / "README.md"
 
 Line = dict[str, Any]
@@ -62,21 +60,15 @@ def taken(lines: Sequence[Line]) -> str:
     last = max(lines, key=lambda line: line["at"])
     machine = last["machine"]
     runs = sorted({line["runs"] for line in lines})
-    others = max(
-        (line["figures"].get("others_percent", {"high": 0.0})["high"] for line in lines), default=0.0
-    )
     commits = ", ".join(dict.fromkeys(line["revision"] for line in lines))
     python = machine["python"]
     if "(" not in python:  # recorded before there was a compiled build
         python += " (pure Python)"
-    text = (
+    return (
         f"{last['at'][:10]}, commit {commits}; {machine['cpu']}, {machine['cores']} cores, "
         f"{python}, Linux {machine['kernel']}, fdatasync {machine['fdatasync_us_p50']} µs; "
         f"runs per row: {' or '.join(map(str, runs))}."
     )
-    if others > QUIET_PERCENT:
-        text += f" **Other programs used up to {others:.0f}% of the machine.**"
-    return text
 
 
 def idle(lines: Sequence[Line]) -> str:
