@@ -99,8 +99,8 @@ class Pacer:
 class Heap:
     """May help the garbage collector. This one does not."""
 
-    def removed(self, *objects: object) -> None:
-        """These belonged to a group that is deleted."""
+    def removed(self, *objects: object, shared: object = None) -> None:
+        """These belonged to a group that is deleted. They refer to `shared`, which stays."""
 
 
 @attrs.define(kw_only=True)

@@ -151,7 +151,7 @@ class Deletion:
     def _closed(self, error: BaseException | None) -> None:
         group_id, scheduler = self.group.id, self._scheduler
         self._registry.release(group_id)
-        self._env.heap.removed(self.group, self._machine, inner(self._machine))
+        self._env.heap.removed(self.group, self._machine, inner(self._machine), shared=scheduler)
         if error is not None:
             failure = StorageFailed(f"deleting snapshots of group {group_id} failed: {error}")
             scheduler.pending_calls.fail(self._waiter, failure)

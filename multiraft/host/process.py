@@ -118,11 +118,12 @@ class OldObjects(Heap):
     frozen some itself, only removed groups are ever unfrozen, and nothing more is frozen.
 
     Attributes:
-        leaving: The objects of removed groups, with the time from which the removal has let go of them.
+        leaving: The objects of removed groups, with the time from which the removal has let go of them,
+            and the identity of their host.
     """
 
     def __init__(self) -> None:
-        self.leaving: deque[tuple[float, tuple[object, ...]]] = deque()
+        self.leaving: deque[tuple[float, tuple[object, ...], int]] = deque()
         self.is_frozen = self._may_freeze = self._is_collecting = False
         self._groups = self._unfrozen_groups = self._lost_groups = 0
         self._blocks = self._resident = 0
@@ -233,10 +234,10 @@ class OldObjects(Heap):
         self._blocks, self._resident = _heap_size()
         self._collected_at, self._lost_groups = perf_counter(), 0
 
-    def removed(self, *objects: object) -> None:
+    def removed(self, *objects: object, shared: object = None) -> None:
         """Frozen, they would keep its state in memory until the next full collection."""
         if self._mark and tracking():
-            self.leaving.append((perf_counter() + YOUNG_S, objects))
+            self.leaving.append((perf_counter() + YOUNG_S, objects, id(shared)))
 
     def free_removed(self, now: float) -> None:
         if now < self._step_at:
@@ -249,8 +250,9 @@ class OldObjects(Heap):
                     gc.collect(0)
 
     def _unfreeze_next(self) -> None:
-        for owner in {id(each): each for each in self.leaving.popleft()[1]}.values():
-            unfreeze_owned(owner)
+        _, objects, shared = self.leaving.popleft()
+        for owner in {id(each): each for each in objects}.values():
+            unfreeze_owned(owner, shared)
 
 
 def _heap_size() -> tuple[int, int]:

@@ -26,14 +26,23 @@ def count_unfrozen() -> int:
     return sum(map(len, map(gc.get_objects, [None])))
 
 
-def unfreeze_owned(owner: object) -> None:
-    """Move an object, and the nearest that only it seems to use, to the youngest generation."""
+def unfreeze_owned(owner: object, shared: int) -> None:
+    """Move an object, and the nearest that only it seems to use, to the youngest generation.
+
+    The search stops at the object whose identity is `shared`. A host with few groups has too few references
+    to look shared, and searching it would take milliseconds for each group.
+    """
     level = [*filter(gc.is_tracked, [owner])]
     found = {id(each): each for each in level}
     while level and len(found) < OWNED_OBJECTS_MAX:
         current, level = level, []
         for each in chain.from_iterable(map(gc.get_referents, current)):
-            if gc.is_tracked(each) and id(each) not in found and not _stays_frozen(each):
+            if (
+                gc.is_tracked(each)
+                and id(each) != shared
+                and id(each) not in found
+                and not _stays_frozen(each)
+            ):
                 found[id(each)] = each
                 level.append(each)
                 if len(found) >= OWNED_OBJECTS_MAX:

@@ -315,3 +315,12 @@ def test_a_removed_group_is_freed_without_a_full_collection(host):
     host.run()
     assert (freed(), host.full_at) == (None, [])
     assert not any(each is cache or each is shared for each in gc.get_objects())
+
+
+def test_freeing_a_removed_group_does_not_search_its_host(host):
+    group, shared = Slotted(), Slotted()
+    group.parts = [shared]
+    host.run()
+    process.process_heap().removed(group, shared=shared)
+    host.run()
+    assert [each for each in gc.get_objects() if each is group or each is shared] == [group]
