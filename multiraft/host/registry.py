@@ -408,6 +408,8 @@ class Registry:
 
     def delete(self, group: Group, waiter: Waiter, then: Callable[[], None] = lambda: None) -> None:
         """Delete the data of a group that has left. See `Deletion`."""
+        if self._owners.get(identity := id(inner(group.machine))) == group.id:
+            del self._owners[identity]
         self._deletions[group.id] = deletion = Deletion(self._scheduler, self._env, self, group, waiter, then)
         deletion.begin()
 

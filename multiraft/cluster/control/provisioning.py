@@ -319,9 +319,8 @@ class Provisioning:
 
     def _has_dropped_data(self, keys: KeyRange) -> bool:
         groups, table = self._host.groups, self._router.table
-        dropped = table.allocation.dropped
-        ended = dropped.intersection(groups) | (groups.keys() & table.united.keys()) if dropped else ()
-        here = [key_range(groups[each]) for each in ended if table.is_dropped(each)]
+        unlisted = {*groups}.difference(table.groups) if table.allocation.dropped else ()
+        here = [key_range(groups[each]) for each in unlisted if table.is_dropped(each)]
         here += [freed for _, freed in witnesses(table, groups)]
         here += [*self._deleting.values(), *self._host.keys_being_deleted().values()]
         return any(each is not None and each.meets(keys) for each in here)

@@ -689,6 +689,7 @@ class Reconciler:
             await trio.sleep(SAVE_S)
             now, changes = trio.current_time(), self._changes()
             if changes != self.saved and (changes == before or now - saved_at > SAVE_S_MAX):
+                self._router.forget_dropped()
                 try:
                     await self._host.group(DIRECTORY).snapshot()
                     self.saved, saved_at = changes, now

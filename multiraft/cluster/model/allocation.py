@@ -5,8 +5,9 @@ Vacant keys are recorded, not inferred: the rows also have gaps while a split is
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Mapping, Sequence
+from array import array
+from bisect import bisect_right, insort
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from operator import attrgetter
 from typing import Any, Final
 
@@ -17,6 +18,27 @@ from multiraft.types import GroupId, KeyRange
 _START: Final = attrgetter("start")
 
 
+class PackedIds(Set[GroupId]):
+    """A sorted set that only grows. An id takes 8 bytes, a tenth of what it does in a `set`."""
+
+    def __init__(self, ids: Iterable[GroupId] = ()) -> None:
+        self._ids: array[int] = ids._ids[:] if isinstance(ids, PackedIds) else array("Q", sorted({*ids}))
+
+    def __contains__(self, id_: object) -> bool:
+        at = bisect_right(self._ids, id_) if isinstance(id_, int) else 0
+        return at > 0 and self._ids[at - 1] == id_
+
+    def __iter__(self) -> Iterator[GroupId]:
+        return iter(self._ids)
+
+    def __len__(self) -> int:
+        return len(self._ids)
+
+    def add(self, id_: GroupId) -> None:
+        if id_ not in self:
+            insort(self._ids, id_)
+
+
 @attrs.define
 class Allocation:
     explicit: bool = False
@@ -24,7 +46,7 @@ class Allocation:
     vacant: list[KeyRange] = attrs.field(factory=list)
     """Keys that no range owns, in order. No two spans touch."""
     created: set[GroupId] = attrs.field(factory=set)
-    dropped: set[GroupId] = attrs.field(factory=set)
+    dropped: PackedIds = attrs.field(factory=PackedIds, converter=PackedIds)
     """Kept permanently, because a host with a replica may return at any time."""
     unsealed: dict[GroupId, KeyRange | None] = attrs.field(factory=dict)
     """The keys of ranges that were dropped without a seal, and so may have left unreported parts there.
@@ -63,11 +85,11 @@ class Allocation:
         self.vacant[first:last] = [KeyRange(min(map(_START, joined)), end)]
 
     def copy(self) -> Allocation:
-        return Allocation(self.explicit, [*self.vacant], {*self.created}, {*self.dropped}, {**self.unsealed})
+        return Allocation(self.explicit, [*self.vacant], {*self.created}, self.dropped, {**self.unsealed})
 
     def encoded(self) -> list[Any]:
         vacant = [(each.start, each.end) for each in self.vacant]
-        return [self.explicit, vacant, sorted(self.created), sorted(self.dropped)]
+        return [self.explicit, vacant, sorted(self.created), [*self.dropped]]
 
     def encoded_unsealed(self) -> dict[GroupId, Any]:
         """Apart from `encoded`, because 0.4 ignores a further field of the table but not one of that list."""
@@ -77,4 +99,4 @@ class Allocation:
     def decoded(cls, row: Sequence[Any], unsealed: Mapping[GroupId, Any] | None = None) -> Allocation:
         explicit, vacant, created, dropped = row
         spans = {id_: keys and KeyRange(*keys) for id_, keys in (unsealed or {}).items()}
-        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, {*dropped}, spans)
+        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, dropped, spans)

@@ -521,7 +521,7 @@ class Table:
         gone = sorted({id_, *(group for _, group in order[first:last])})
         for group in gone:
             self.groups.pop(group, None)
-        self.allocation.dropped.update(gone)
+            self.allocation.dropped.add(group)
         if id_ in self.allocation.unsealed:
             self.allocation.unsealed.update(dict.fromkeys(gone, keys))
         self.allocation.created.difference_update(gone)

@@ -6,7 +6,7 @@ It may be wrong. A range checks every key when it applies an entry, so a wrong e
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol
 
 from multiraft.types import GroupId
@@ -77,6 +77,13 @@ class RangeMap:
         if self._ranges[first:last] != [found]:
             self.epoch += first < last
             self._starts[first:last], self._ranges[first:last] = [found.start], [found]
+
+    def forget(self, is_gone: Callable[[GroupId], bool]) -> None:
+        """Remove the ranges of such groups."""
+        kept = [each for each in self._ranges if not is_gone(each.group)]
+        if len(kept) < len(self._ranges):
+            self.epoch += 1
+            self._starts, self._ranges = [each.start for each in kept], kept
 
     def cut(self, start: bytes, end: bytes | None) -> Iterator[tuple[Range, bytes, bytes | None]]:
         """Divide a span by range. An unknown range gets all the rest."""

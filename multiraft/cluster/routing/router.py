@@ -267,6 +267,19 @@ class Router(Routes):
                 raise NoLeader(f"{'a group' if key is None else f'key {key!r}'} was not found: {tried}")
             await trio.sleep(pause_after(failures := failures + 1, PAUSE_S_MIN, PAUSE_S_MAX))
 
+    def forget_dropped(self) -> None:
+        """Remove the routes to dropped ranges. Nothing replaces them unless their keys are used again."""
+        table = self.table
+
+        def is_gone(group: GroupId) -> bool:
+            return group not in table.groups and table.is_dropped(group)  # the first test is faster
+
+        if table.allocation.dropped:
+            self.ranges.forget(is_gone)
+            for known in (self._learned, self._leaders, self._direct):
+                for group in [*filter(is_gone, known)]:
+                    del known[group]
+
     def expect(self, spans: Mapping[GroupId, KeyRange]) -> None:
         """Start from these ranges. Without a directory, finding each one would read all local groups."""
         self._expected = spans
