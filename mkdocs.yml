@@ -66,6 +66,7 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - State machine tutorial: tutorial-state-machine.md
+  - SQL per tenant: sql.md
   - Write a storage engine: storage-engine.md
   - How-to guides:
       - Build on the database: ranges.md
@@ -93,6 +94,7 @@ nav:
       - Performance: performance.md
       - Benchmarks: bench/README.md
   - Reference:
+      - Limits: limits.md
       - Engine API: api.md
       - Python reference: reference.md
       - Command line: commands.md

@@ -46,8 +46,8 @@ class Host:
         self.process: subprocess.Popen[bytes] | None = None
         self.peak_mib = 0
 
-    def start(self, *how: str) -> None:
-        where = ("--listen", self.listen, "--http", self.http, "--redis", self.redis)
+    def start(self, *how: str, redis: bool = True) -> None:
+        where = ("--listen", self.listen, "--http", self.http, *("--redis", self.redis) * redis)
         with open(f"{self.folder}.log", "ab") as log:
             self.process = subprocess.Popen(
                 [*CLI, "serve", *where, "--data-dir", self.folder, *how], stderr=log
@@ -66,7 +66,7 @@ class Host:
     def kill(self) -> None:
         if self.process and self.process.poll() is None:
             status = Path(f"/proc/{self.process.pid}/status").read_text(encoding="utf-8")
-            self.peak_mib = int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10
+            self.peak_mib = max(self.peak_mib, int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10)
             self.process.kill()
             self.process.wait()
 

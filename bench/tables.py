@@ -230,6 +230,21 @@ def scaleout(lines: Sequence[Line]) -> str:
     return f"![Throughput by hosts](plots/scaleout.svg)\n\n{figures}"
 
 
+def tenants(lines: Sequence[Line]) -> str:
+    names = {
+        "creates_per_second": "tenants created/s",
+        "few_writes_per_second": "inserts/s in 50 tenants",
+        "all_writes_per_second": "inserts/s in all",
+        "few_reads_per_second": "reads/s in 50 tenants",
+        "all_reads_per_second": "reads/s in all",
+        "descriptors": "open files of a host",
+        "peak_mib": "peak memory of a host, MiB",
+        "ready_s": "ready after SIGKILL, s",
+    }
+    rows = [[text, *(spread(line, name) for line in lines)] for name, text in names.items()]
+    return table(["measure", *(f"{line['row']['tenants']:,} tenants" for line in lines)], rows)
+
+
 def large(lines: Sequence[Line]) -> str:
     names = {
         "load_s": "load, s",
@@ -263,6 +278,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "scaleout": scaleout,
     "transactions": transactions,
     "large": large,
+    "tenants": tenants,
     "fairness": fairness,
     "idle": idle,
     "many": many,

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import cbor2
+
 from multiraft.errors import IdempotencyError as IdempotencyError
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.moved import pickled_as_of
 
 TRACEBACK: Final = "\nTraceback of the function (most recent call last):\n"
+ABORTED: Final = b"\0multiraft: aborted"
+"""The only key of a result that stands for an `Abort`. Receipts store it. JSON cannot spell it."""
 
 
 class Abort(MultiraftError):
-    """Raised by a function to undo its call, and the whole batch or transaction around it.
+    """Raised by a function or a `SqliteMachine` to undo its call, and any batch or transaction around it.
 
     The caller gets an `Abort` with the same `value`, which can be any CBOR value.
     """
@@ -20,6 +24,21 @@ class Abort(MultiraftError):
     def __init__(self, value: Any = None) -> None:
         super().__init__(value)
         self.value = value
+
+    def as_result(self) -> object:
+        """Return this from a machine's `apply` or `query`, and a cluster raises the error in the caller."""
+        try:
+            cbor2.dumps(self.value)
+        except (cbor2.CBOREncodeError, ValueError):
+            is_text = isinstance(self.value, (str, Exception))
+            return {ABORTED: ascii(self.value) if is_text else f"<{type(self.value).__name__}>"}
+        return {ABORTED: self.value}
+
+
+def unless_aborted(result: Any) -> Any:
+    if type(result) is dict and len(result) == 1 and ABORTED in result:
+        raise Abort(result[ABORTED])
+    return result
 
 
 class FunctionFailed(MultiraftError):

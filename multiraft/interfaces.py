@@ -120,7 +120,8 @@ class StateMachine:
     snapshot_on_demand: bool = False
     """Set to True if everything applied before `sync` survives any crash. The log is then compacted after
     `sync` alone, and snapshots are taken only when needed. `sync` and `discard` run in a worker thread, and
-    `sync` may overlap `apply`. A split while a member is away calls `snapshot`, and seldom reads the result.
+    unless the machine is `blocking`, `sync` may overlap `apply`. The result of `snapshot` is often dropped
+    unread, so make it lazy.
     """
 
     syncs_any_time: bool = False
@@ -130,6 +131,9 @@ class StateMachine:
 
     canonical_version: int = 0
     """Change it with the encoding of `canonical_state`. Only replicas with equal versions are compared."""
+
+    library_version: str | None = None
+    """A library that results depend on, such as "SQLite 3.40.1". Status warns if hosts differ in it."""
 
     check_proposal: Callable[[bytes], None] | None = None
     """Optional validator that raises before a malformed proposal enters the log, where it would stop the
@@ -245,10 +249,14 @@ class StateMachine:
         """
         return None
 
+    def find_keyed_receipt(self, key: bytes, receipt_id: bytes, /) -> bytes | None:  # noqa: ARG002 - the same
+        """Replaces `find_receipt` in a machine that stores receipts under their `key`, beside its rows."""
+        return self.find_receipt(receipt_id)
+
     def sync(self) -> None:
         """Make all that was applied durable. Called before the log is compacted past it.
 
-        Never while a `batch()` is open, unless the machine says `snapshot_on_demand`.
+        Never while a `batch()` is open, unless the machine says `snapshot_on_demand` and is not `blocking`.
         """
 
     def discard(self) -> None:

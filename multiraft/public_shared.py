@@ -3,6 +3,7 @@
 from multiraft.config import HostConfig as HostConfig
 from multiraft.config import TlsConfig as TlsConfig
 from multiraft.config import load_config as load_config
+from multiraft.database_errors import Abort as Abort
 from multiraft.errors import AddressInUse as AddressInUse
 from multiraft.errors import ClusterMismatch as ClusterMismatch
 from multiraft.errors import ConfigError as ConfigError
@@ -35,6 +36,8 @@ from multiraft.errors import StateMachineFailed as StateMachineFailed
 from multiraft.errors import StorageFailed as StorageFailed
 from multiraft.errors import StorageFull as StorageFull
 from multiraft.errors import TransferFailed as TransferFailed
+from multiraft.framing import from_chunks as from_chunks
+from multiraft.framing import to_chunks as to_chunks
 from multiraft.logs import log_to_stderr as log_to_stderr
 from multiraft.types import Entry as Entry
 from multiraft.types import KeyRange as KeyRange

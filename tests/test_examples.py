@@ -37,7 +37,7 @@ SHOWN = {
         r"host a: 4000 entries applied, \d+ syncs",
     ],
     "cluster": [r"ann was here"],
-    "tenants": [r"\[\['anvil'\]\]"],
+    "tenants": ["CHECK constraint failed: quantity > 0", r"\[\['anvil'\]\]"],
     "durable": [
         r"found: \[0(, 0){7}\]",
         r"paid:  \[100(, 100){7}\]",

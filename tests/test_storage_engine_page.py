@@ -1,7 +1,6 @@
-"""The commands and programs of docs/storage-engine.md run as they stand."""
+"""The commands and programs of docs/storage-engine.md and docs/sql.md run as they stand."""
 
 import re
-import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -20,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def beside_the_example(tmp_path, monkeypatch):
-    shutil.copy(DOCS / "examples" / "ordered.py", tmp_path)
+    (tmp_path / "shelf.py").write_text(PROGRAM.findall(PAGE)[0])
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(DOCS.parent))
 
@@ -42,7 +41,7 @@ def test_serve_connect_back_up_and_restore():
     ports = dict(zip(("7001", "7002", "8001", "8002"), free_ports(4), strict=True))
     page = re.sub(r":([78]00[12])\b", lambda found: f":{ports[found[1]]}", PAGE)
     serve, backup, restore = re.findall(r"^multiraft (?:serve|backup) .*", page, re.MULTILINE)
-    client = PROGRAM.findall(page)[0]
+    client = PROGRAM.findall(page)[1]
     printed = re.findall(r"  # (.*)", client)
     with running(serve):
         assert python("-c", client) == printed
@@ -52,6 +51,21 @@ def test_serve_connect_back_up_and_restore():
         assert python("-c", reader) == printed
 
 
+def test_sql_per_tenant(tmp_path):
+    listen, http = free_ports(2)
+    page = (
+        (DOCS / "sql.md")
+        .read_text(encoding="utf-8")
+        .replace(":7001", f":{listen}")
+        .replace(":8001", f":{http}")
+    )
+    machine, client = PROGRAM.findall(page)
+    (tmp_path / "shop.py").write_text(machine)
+    with running(re.search(r"^multiraft serve .*", page, re.MULTILINE)[0]):
+        for _ in range(2):
+            assert python("-c", client) == re.findall(r"  # (.*)", client)
+
+
 @pytest.mark.release
 def test_the_fault_test_passes():
-    python("-c", PROGRAM.findall(PAGE)[1] + "test_no_acknowledged_write_is_lost()")
+    python("-c", PROGRAM.findall(PAGE)[2] + "test_no_acknowledged_write_is_lost()")

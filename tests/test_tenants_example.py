@@ -9,13 +9,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
 
 import attrs
 import pytest
 
-from multiraft import Entry, HostConfig, NoLeader, NoSuchRange, OutcomeUnknown, ProposalDropped, aio, sync
+from docs.examples.ordered import Range, Store
+from multiraft import Abort, HostConfig, NoLeader, NoSuchRange, OutcomeUnknown, ProposalDropped, aio, sync
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import ClusterConfig
 from multiraft.testing import check_machine
@@ -36,7 +36,7 @@ def arguments_for(folder, listen="127.0.0.1:0", *join, **more):
     host = HostConfig(
         data_dir=f"{folder}/raft", listen=listen, machine_threads=4, snapshot_interval_entries=50, **more
     )
-    return ClusterConfig(host=host, join=join, ranges="explicit"), partial(Tenant, Path(folder))
+    return ClusterConfig(host=host, join=join, ranges="explicit"), Tenant
 
 
 def until(condition):
@@ -112,11 +112,12 @@ def test_a_tenant_is_killed_moved_and_dropped_under_retried_writes(tmp_path):
         until(lambda: cluster.drop_range(b"acme") is None)
         with pytest.raises(NoSuchRange):
             writer.result(90)
-        assert (tmp_path / "0" / f"{group}.sqlite3").exists()
+        assert (tmp_path / "0/raft/sqlite" / f"{group}.sqlite3").exists()
         until(lambda: cluster.create_range(b"acme", b"acme\0"))
         start(0)
-        until(lambda: not [*tmp_path.glob(f"*/{group}.sqlite3*")])
-        assert write(1) == {"error": "no such table: t"}
+        until(lambda: not [*tmp_path.glob(f"*/raft/sqlite/{group}.sqlite3*")])
+        with pytest.raises(Abort, match="no such table: t"):
+            write(1)
 
 
 @pytest.mark.slow
@@ -141,33 +142,38 @@ def test_tenants_under_asyncio_survive_backup_and_restore(tmp_path):
     asyncio.run(main())
 
 
-class NeverStores(Tenant):
-    def apply_one(self, entry):
-        return super().apply_one(Entry(entry.index, entry.term, entry.data))
+class NeverStores(Range):
+    def remember(self, receipt): ...
 
 
-class NeverExpires(NeverStores):
-    def apply_one(self, entry):
-        if receipt := entry.receipt(result := super().apply_one(entry)):
-            with self.db:
-                self.db.execute("INSERT INTO receipts VALUES (?, ?, ?, ?, ?)", receipt)
-        return result
+class NeverExpires(Range):
+    def remember(self, receipt):
+        self.put_receipt(receipt.key, receipt.id, receipt.expires_ms, receipt.data)
 
 
-class RestoresWithout(Tenant):
+class RestoresWithout(Range):
     def restore(self, chunks):
         super().restore(chunks)
-        self.db.executescript("DELETE FROM receipts")
+        self.sql("DELETE FROM receipts")
+
+
+PROPOSALS = [(b"k", each) for each in (TABLE, b'["nonsense"]', b"{", *map(insert, range(12)))]
+
+
+def test_it_passes_check_machine():
+    check_machine(Tenant, PROPOSALS, queries=[ROWS], seeds=10)
 
 
 @pytest.mark.parametrize(
-    ("kind", "fault"),
-    [(Tenant, None), (NeverStores, "lacks"), (NeverExpires, "expired"), (RestoresWithout, "lacks")],
+    ("kind", "fault"), [(NeverStores, "lacks"), (NeverExpires, "expired"), (RestoresWithout, "lacks")]
 )
-def test_check_machine_tests_the_receipts(tmp_path, kind, fault):
-    proposals = [(b"k", each) for each in (TABLE, b'["nonsense"]', *map(insert, range(12)))]
-    with pytest.raises(AssertionError, match=fault) if fault else ExitStack():
-        check_machine(partial(kind, tmp_path), proposals, queries=[ROWS], seeds=10)
+def test_check_machine_tests_the_receipts(kind, fault):
+    class Planted(Store):
+        def __call__(self, group):
+            return kind(self, group)
+
+    with pytest.raises(AssertionError, match=fault):
+        check_machine(Planted, PROPOSALS, seeds=10)
 
 
 if __name__ == "__main__":

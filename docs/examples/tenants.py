@@ -1,103 +1,70 @@
-"""A backend with one replicated SQLite database per tenant. A request is [sql, *parameters]."""
+"""A replicated SQLite database for each tenant: `multiraft serve --machines tenants:Tenant --groups 0`.
+
+A query is [sql, *parameters]. A proposal is the same as JSON, or a migration: {"version": 1, "script": sql}.
+"""
 
 import json
-import os
 import sqlite3
 import tempfile
-from collections.abc import Iterable, Sequence
-from contextlib import closing
-from functools import cached_property, partial
-from pathlib import Path
 from typing import Any
 
-import trio
+from multiraft import Abort, Entry, HostConfig, sync
+from multiraft.cluster import ClusterConfig
+from multiraft.sqlite import SqliteMachine
 
-from multiraft import Entry, HostConfig, StateMachine
-from multiraft.cluster import ClusterConfig, open_cluster
-
-SCHEMA = """PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
-CREATE TABLE IF NOT EXISTS applied AS SELECT 0 AS idx;
-CREATE TABLE IF NOT EXISTS receipts (id PRIMARY KEY, data, key, time_ms, expires_ms);
-CREATE INDEX IF NOT EXISTS expiry ON receipts (expires_ms);"""
+MIGRATIONS = [
+    "CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT NOT NULL)",
+    """ALTER TABLE orders ADD COLUMN quantity INTEGER DEFAULT 1 CHECK (quantity > 0);
+       CREATE INDEX orders_by_item ON orders (item)""",
+]
 
 
-class Tenant(StateMachine):
-    blocking = True
-
-    def __init__(self, folder: Path, group: int) -> None:
-        self.path = folder / f"{group}.sqlite3"
-
-    @cached_property
-    def db(self) -> sqlite3.Connection:  # opened on first use, so that new files are made in a worker
-        return sqlite3.connect(self.path, check_same_thread=False).executescript(SCHEMA).connection
-
-    @property
-    def applied_index(self) -> int:  # type: ignore[override]  # what the file says
-        return self.db.execute("SELECT idx FROM applied").fetchone()[0] if self.path.exists() else 0
-
-    def apply(self, entries: Sequence[Entry]) -> list[object]:
-        return [self.apply_one(entry) for entry in entries]
-
-    def apply_one(self, entry: Entry) -> object:
-        with self.db as db:  # one transaction for the statement, its receipt and the index
-            result = self.execute(*json.loads(entry.data))
-            db.execute("UPDATE applied SET idx = ?", [entry.index])
-            if receipt := entry.receipt(result):
-                db.execute("DELETE FROM receipts WHERE expires_ms <= ?", [receipt.time_ms])
-                db.execute("INSERT INTO receipts VALUES (?, ?, ?, ?, ?)", receipt)
-        return result
-
-    def execute(self, sql: str, *parameters: object) -> object:
+class Tenant(SqliteMachine):
+    def write(self, db: sqlite3.Connection, entry: Entry) -> object:
         try:
-            return self.db.execute("BEGIN").execute(sql, parameters).fetchall()
-        except (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.OperationalError) as error:
-            if isinstance(error, sqlite3.OperationalError) and error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
-                raise  # a disk error stops this replica; a wrong statement fails alike on all
-            return {"error": str(error)}
+            request = json.loads(entry.data)
+        except (ValueError, RecursionError):
+            raise Abort("a proposal must be JSON") from None
+        match request:
+            case {"version": int(version), "script": str(script)}:
+                (current,) = db.execute("PRAGMA user_version").fetchone()
+                if version > current + 1:
+                    raise Abort(f"migration {current + 1} must come first")
+                if version > current:  # otherwise another client was first
+                    db.executescript(script).execute(f"PRAGMA user_version = {version:d}")
+                return max(version, current)
+        return self.read(db, request)
 
-    def find_receipt(self, receipt_id: bytes) -> Any:
-        return self.db.execute("SELECT max(data) FROM receipts WHERE id = ?", [receipt_id]).fetchone()[0]
-
-    def query(self, request: Any) -> object:
-        try:
-            return self.execute(*request)
-        finally:
-            self.db.rollback()
-
-    def sync(self) -> None:
-        self.db.execute("PRAGMA wal_checkpoint(FULL)")
-
-    def snapshot(self) -> list[bytes]:
-        return [self.db.serialize()]
-
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        with tempfile.TemporaryDirectory() as folder:
-            Path(folder, "copy").write_bytes(b"".join(chunks))
-            with closing(sqlite3.connect(Path(folder, "copy"))) as copy:
-                copy.backup(self.db)  # atomic
-
-    def discard(self) -> None:
-        self.close()  # removes its WAL
-        self.path.unlink(missing_ok=True)
-        os.fsync(folder := os.open(self.path.parent, os.O_RDONLY))
-        os.close(folder)
-
-    def close(self) -> None:
-        if "db" in vars(self):
-            self.db.close()
+    def read(self, db: sqlite3.Connection, request: Any) -> object:
+        match request:
+            case [str(sql), *parameters]:
+                return db.execute(sql, parameters).fetchall()
+        raise Abort("a request must be [sql, *parameters]")
 
 
-async def main(folder: Path) -> None:
-    host = HostConfig(data_dir=folder / "raft", listen="127.0.0.1:0", machine_threads=8)
-    async with open_cluster(ClusterConfig(host=host, ranges="explicit"), partial(Tenant, folder)) as cluster:
-        await cluster.create_range(b"acme", b"acme\0")
-        await cluster.propose(b"acme", b'["CREATE TABLE orders (item)"]')
+def migrate(cluster: Any, tenant: bytes) -> None:
+    """The scripts travel in the proposals, so a new migration needs no new code on the hosts."""
+    [[current]] = cluster.query(tenant, ["PRAGMA user_version"])
+    for version, script in enumerate(MIGRATIONS[current:], current + 1):
+        cluster.propose(tenant, json.dumps({"version": version, "script": script}).encode())
+
+
+def main(data_dir: str) -> None:
+    host = HostConfig(data_dir=data_dir, listen="127.0.0.1:0", machine_threads=4)
+    with sync.open_cluster(ClusterConfig(host=host, ranges="explicit"), Tenant) as cluster:
+        cluster.create_range(b"acme", b"acme\0")
+        migrate(cluster, b"acme")
+        order = json.dumps(["INSERT INTO orders (item) VALUES (?)", "anvil"]).encode()
         for _ in range(2):
-            await cluster.propose(b"acme", b'["INSERT INTO orders VALUES (?)", "anvil"]', idempotency_key="1")
-        print(await cluster.query(b"acme", ["SELECT item FROM orders"]))
-        await cluster.drop_range(b"acme")
+            cluster.propose(b"acme", order, idempotency_key="order-1")
+        try:
+            cluster.propose(b"acme", b'["UPDATE orders SET quantity = 0"]')
+        except Abort as error:
+            print(error)
+        print(cluster.query(b"acme", ["SELECT item FROM orders"]))
+        cluster.drop_range(b"acme")
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        trio.run(main, Path(scratch))
+        main(scratch)

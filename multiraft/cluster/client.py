@@ -23,6 +23,7 @@ from multiraft.cluster.model.arguments import (
 )
 from multiraft.cluster.scans import Part, Parts
 from multiraft.config import TlsConfig
+from multiraft.database_errors import Abort
 from multiraft.entries import RangeEntries
 from multiraft.errors import OutcomeUnknown
 from multiraft.remote import wire
@@ -110,9 +111,14 @@ class ClusterClient:
 
         Proposals for one key apply in order. If one fails, as in `propose`, others may still be applied.
         """
-        results = []
+        results, aborted = [], None
         for window in _windows(checked_pairs(proposals)):
-            results += self._result(await self._send_once(requests.ProposeMany(window)))
+            try:
+                results += self._result(await self._send_once(requests.ProposeMany(window)))
+            except Abort as error:  # it undoes only its own proposal, wherever the windows end
+                aborted = aborted or error
+        if aborted is not None:
+            raise aborted
         return results
 
     async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:

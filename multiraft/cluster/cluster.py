@@ -44,6 +44,7 @@ from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.cluster.survey import Survey
 from multiraft.cluster.tailing import ENTRIES, Tailing
 from multiraft.config import dialable
+from multiraft.database_errors import unless_aborted
 from multiraft.entries import RangeEntries
 from multiraft.errors import (
     MembershipRejected,
@@ -105,6 +106,7 @@ class Cluster(Joining):
         `idempotency_s` (a cluster setting). Durable machines need `StateMachine.find_receipt` for that.
 
         Raises:
+            Abort: The machine has undone the proposal, as a `SqliteMachine` does after wrong SQL.
             NoSuchRange: No range owns the key.
             IdempotencyError: The idempotency key was used with different data.
             NoLeader, ProposalDropped, ProposalTooLarge: Not applied; see `Group.propose`.
@@ -117,8 +119,8 @@ class Cluster(Joining):
             self._check_program("propose")
         with await self._admitted(key):
             if idempotency_key is not None:
-                return await propose_once(self.router, key, data, idempotency_key)
-            return await propose_one(self.router, key, data)
+                return unless_aborted(await propose_once(self.router, key, data, idempotency_key))
+            return unless_aborted(await propose_one(self.router, key, data))
 
     def _admitted(self, key: bytes, count: int = 1) -> Awaitable[Ticket]:
         return admitted(self.host._scheduler.admission, self.router.ranges.find(key).group, count)
@@ -144,7 +146,7 @@ class Cluster(Joining):
             await run_each(of_key, places)
         except BaseExceptionGroup as errors:
             raise _first(errors) from None
-        return results
+        return [*map(unless_aborted, results)]
 
     async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
         """Query the range that owns `key`: linearizably, or from the nearest replica if `stale`.
@@ -156,7 +158,7 @@ class Cluster(Joining):
         check_bytes(key)
         arguments = [key, plain(request), stale]
         with await self._admitted(key):
-            return await self.router.at_key(key, "query", arguments, again=True, stale=stale)
+            return unless_aborted(await self.router.at_key(key, "query", arguments, again=True, stale=stale))
 
     async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range between `start` (inclusive) and `end` (exclusive), in key order.

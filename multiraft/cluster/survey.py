@@ -6,7 +6,7 @@ leader of the directory group, or a link that is open already.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from contextlib import suppress
 from heapq import nlargest
 from itertools import islice
@@ -24,7 +24,10 @@ from multiraft.cluster.planning.summary import BUSIEST, Account
 from multiraft.cluster.routing.router import Router
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import MultiraftError
+from multiraft.groups.contract import inner
+from multiraft.groups.group import Group
 from multiraft.groups.later import Later
+from multiraft.runtime.system import open_files_warning
 from multiraft.status import TROUBLES_MAX, GroupLoad, GroupTrouble, HostHealth, Trouble
 from multiraft.types import DIRECTORY
 
@@ -225,6 +228,8 @@ class Survey:
             health.inconsistent[:TROUBLES_MAX],
             [*islice(silent, SILENT_MAX)],
             self._machine,
+            open_files_warning(),
+            _library_version(self._host.groups.values()),
         ]
         return cbor2.dumps([account, load])
 
@@ -246,6 +251,12 @@ class Survey:
         ]
 
 
+def _library_version(groups: Iterable[Group]) -> str | None:
+    """Read from the classes, so that no code of the application runs."""
+    versions = (kind.library_version for kind in {type(inner(group.machine)) for group in groups})
+    return ", ".join(sorted({each for each in versions if isinstance(each, str)}))[:200] or None
+
+
 def _problems(health: HostHealth, address: str) -> list[str]:
     slow = health.slow_hosts.get(address)
     found = [text for text in (health.serves_nothing, health.stalled, health.disk, slow) if text]
@@ -258,9 +269,11 @@ def _problems(health: HostHealth, address: str) -> list[str]:
 
 def _decoded(answer: bytes) -> Account:
     """Later releases may add to each list."""
-    (leading, troubles, problems, inconsistent, silent, machine, *_), load, *_ = cbor.loads(answer)
+    (leading, troubles, problems, inconsistent, silent, machine, *later), load, *_ = cbor.loads(answer)
     worst = [GroupTrouble(each[0], Trouble(each[1]), each[2], tuple(each[3])) for each in troubles]
     account = Account(leading, worst, problems, inconsistent, dict(silent), machine)
+    if later:
+        account = attrs.evolve(account, open_files=later[0], library_version=later[1])
     if not load:
         return account
     rates = {each[0]: (each[1], each[2]) for each in load[1]}

@@ -70,6 +70,7 @@ from multiraft.logs import get_logger
 from multiraft.membership.joining import Opening
 from multiraft.messages import JoinRequest
 from multiraft.moved import gained_fields
+from multiraft.runtime.system import open_files_warning
 from multiraft.runtime.threads import run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.statistics import SchedulerStatistics, Timings
@@ -1063,6 +1064,7 @@ class Host(RecoveryCalls):
             warnings=(
                 *self.config_warnings,
                 *self.machine_warnings,
+                *([f"{self.address} {files}"] if (files := open_files_warning()) else ()),
                 *(text for each in watches for text in each.warnings()),
             ),
             hosts=tuple(hosts),

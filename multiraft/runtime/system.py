@@ -233,6 +233,18 @@ def read_proc(path: str) -> str:
     return ""
 
 
+def open_files_warning() -> str | None:
+    """Say so if this process has used four fifths of its descriptors."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    try:
+        used = len(os.listdir("/proc/self/fd" if LINUX else "/dev/fd"))
+    except OSError as error:
+        used = limit if error.errno == errno.EMFILE else 0
+    if limit == resource.RLIM_INFINITY or used < 0.8 * limit:
+        return None
+    return f"uses over 80 % of its {limit} open files: raise the limit (`ulimit -n`, or LimitNOFILE=)"
+
+
 def resident_bytes() -> int:
     """Return the resident memory of this process. Without /proc, return its peak."""
     if statm := read_proc("self/statm"):

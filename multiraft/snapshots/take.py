@@ -274,7 +274,8 @@ class Snapshots:
         """Call `sync`, unless `Work.take_state` has."""
         machine = group.machine
         if self._is_unsynced(group):
-            self._access.run_beside(group.id, machine, partial(self._access.sync, group.id, machine), done)
+            run = self._access.run_apart if machine.blocking else self._access.run_beside
+            run(group.id, machine, partial(self._access.sync, group.id, machine), done)
         else:
             self._host.call_soon(partial(done, None, None))
 

@@ -15,12 +15,10 @@ Further runs split and merge the machine, and restore and discard a group next t
 from __future__ import annotations
 
 import gc
-import inspect
 import os
 import pickle
 import random
 import re
-import signal
 import struct
 import subprocess
 import sys
@@ -33,16 +31,17 @@ from itertools import chain, pairwise
 from operator import eq
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from types import CodeType, FrameType
 from typing import Any, Final, cast
 
 import cbor2
 
 from multiraft import counts
 from multiraft.host.factory import AnyFactory, takes_data_dir, with_data_dir
-from multiraft.interfaces import MachineFactory, Machines, StateMachine
+from multiraft.interfaces import Machines, StateMachine
 from multiraft.size_hooks import measured
 from multiraft.testing.receipts import check_receipts, with_tokens
+from multiraft.testing.starts import Application, Lines, WithoutIds
+from multiraft.testing.threads import check_threads
 from multiraft.types import Entry, GroupId, Index, KeyRange, keyed_entry
 
 CHECKPOINTS_MAX: Final = 200
@@ -58,7 +57,6 @@ RIGHT: Final = 2
 PARSE_ERRORS: Final = (ValueError, EOFError, struct.error, pickle.UnpicklingError, cbor2.CBORDecodeError)
 
 Make = AnyFactory
-MakeOne = Callable[[], StateMachine]
 Same = Callable[[object, object], bool]
 
 
@@ -79,7 +77,7 @@ def check_machine(
             that store, as `open_host` gets it. A class or a function of a module, and a `functools.partial`
             of one, is also tried in another process. If each group has its own files, pass a function of
             the group id, so that both sides of a split can be checked. A parameter named `data_dir` gets a
-            temporary directory.
+            temporary directory, and what was opened there is closed before each restart.
         proposals: What is applied, in this order. Thirty varied ones find more than a thousand alike.
             With `(key, data)` pairs, as for `Cluster.propose`, they are also applied to split ranges.
         queries: Requests whose answers have to be the same everywhere. They show what results do not.
@@ -96,18 +94,31 @@ def check_machine(
             state, or a durable machine forgets or repeats; with the seed, and what had happened.
         ValueError: There is nothing to apply.
     """
-    if takes_data_dir(make):
-        with TemporaryDirectory(prefix="multiraft-") as directory:
+    with TemporaryDirectory(prefix="multiraft-") as directory:
+        if has_data_dir := takes_data_dir(make):
             make = with_data_dir(make, Path(directory))
-            check_machine(
-                make, proposals, queries=queries, seeds=seeds, split_keys=split_keys, cluster=cluster
-            )
-        return
+        application = Application(make, has_data_dir=has_data_dir)
+        try:
+            _check(application, proposals, queries, seeds, split_keys, cluster)
+        finally:
+            application.stop()
+    if application.has_hung:
+        _warn("the machine hangs in a forked process, so its crashes were only restarts", stacklevel=2)
+
+
+def _check(
+    make: Application,
+    proposals: Iterable[Any],
+    queries: Iterable[object],
+    seeds: int | Iterable[int],
+    split_keys: Iterable[bytes] | None,
+    cluster: bool | None,
+) -> None:
     keys, payloads = _unzipped(list(proposals))
     if cluster is None and keys:
         cluster = True
     whole = KeyRange() if cluster or (cluster is None and _takes_key_range(make)) else None
-    one = partial(_made, make, whole)
+    one = MakeOne(make, whole)
     expected = _Expected(one, _entries(payloads, keys), list(queries), keys)
     if cluster is not False:
         _check_cbor(expected, required=bool(cluster))
@@ -124,8 +135,11 @@ def check_machine(
             problem = run().try_empty_split(points) if guessed and number == 0 else None
             problem = problem or run().check_split_and_merge(points, guessed)
             if problem is not None:
-                _warn(f"{problem}, so splits are not checked. Pass split_keys, or []", stacklevel=2)
+                _warn(f"{problem}, so splits are not checked. Pass split_keys, or []", stacklevel=3)
                 points = []
+    if expected.durable:
+        _check_durable(one, expected)
+    make.stop()
     expected.compare(_elsewhere(one, payloads, keys, expected.queries))
 
 
@@ -148,10 +162,9 @@ def _unzipped(proposals: list[Any]) -> tuple[list[bytes], list[bytes]]:
     raise TypeError("proposals are a list of bytes objects, or of (key, data) pairs of them")
 
 
-def _takes_key_range(make: Make) -> bool:
+def _takes_key_range(make: Application) -> bool:
     """A machine for plain groups may use that name itself, or serialize all of its attributes."""
-    factory = _start(make)
-    machine = _machine(factory, LEFT, None)
+    machine = make.machine(make.start(), LEFT, None)
     if machine.key_range not in (None, KeyRange()):
         return False
     works_without = False
@@ -183,7 +196,7 @@ def _check_cbor(expected: _Expected, *, required: bool) -> None:
                 )
                 if required:
                     raise AssertionError(text) from error
-                _warn(text, stacklevel=3)
+                _warn(text, stacklevel=4)
                 return
 
 
@@ -191,44 +204,37 @@ def _overrides(machine: StateMachine, method: str) -> bool:
     return getattr(getattr(machine, method), "__func__", None) is not getattr(StateMachine, method)
 
 
-def _start(make: Callable[..., Any]) -> MachineFactory:
-    """Do what the application does at a start; returns what it would pass to `open_host`."""
-    try:
-        inspect.signature(make).bind()
-    except TypeError:
-        return make  # it takes the group id
-    except ValueError:
-        pass  # compiled, without a signature
-    made = make()
-    if isinstance(made, Machines) or (callable(made) and not isinstance(made, StateMachine | type)):
-        return cast("MachineFactory", made)
-    return _WithoutIds(make, made)
+class MakeOne:
+    """Starts the application, and returns the machine of its first group."""
+
+    def __init__(self, application: Application, keys: KeyRange | None) -> None:
+        self.application, self._keys = application, keys
+
+    def __call__(self) -> StateMachine:
+        factory = self.application.start()
+        machine = self.application.machine(factory, LEFT, self._keys)
+        return cast("StateMachine", _Sharing(factory, machine)) if isinstance(factory, Machines) else machine
 
 
-class _WithoutIds:
-    """The factory of a `make` that knows no group ids. If its machines are durable, all share their files."""
+def _check_durable(make: MakeOne, expected: _Expected) -> None:
+    """What the lives do not show: they have one thread, and a `close` may write what `sync` has not."""
+    entries = expected.entries[:BATCH_MAX]
 
-    def __init__(self, make: MakeOne, first: StateMachine) -> None:
-        self._make = make
-        self._unused = [first]
+    def apply_and_sync(machine: StateMachine) -> None:
+        machine.apply(entries)
+        machine.sync()
 
-    def __call__(self, _: GroupId) -> StateMachine:
-        return self._unused.pop() if self._unused else self._make()
+    def discard(machine: StateMachine) -> None:
+        machine.discard()  # a bound method alone would not keep a shared store open
 
-
-def _machine(factory: MachineFactory, group: GroupId, keys: KeyRange | None) -> StateMachine:
-    machine: object = factory(group)
-    if not isinstance(machine, StateMachine):
-        raise AssertionError(f"make returned {machine!r}, no StateMachine")  # noqa: TRY004 - as all others
-    if keys is not None:
-        machine.key_range = keys
-    return machine
-
-
-def _made(make: Make, keys: KeyRange | None) -> StateMachine:
-    factory = _start(make)
-    machine = _machine(factory, LEFT, keys)
-    return cast("StateMachine", _Sharing(factory, machine)) if isinstance(factory, Machines) else machine
+    has_ended = make.application.crash(lambda: partial(apply_and_sync, make()))
+    if (index := make().applied_index) != entries[-1].index and has_ended:
+        raise AssertionError(f"after sync and a crash applied_index is {index}, not {entries[-1].index}")
+    if make.application.crash(lambda: partial(discard, make())) and (index := make().applied_index):
+        raise AssertionError(f"after discard and a crash a new machine has applied_index {index}")
+    if make().applied_index:
+        discard(make())
+    check_threads(machine := make(), partial(expected.check_apply, machine, 0, len(entries)))
 
 
 @contextmanager
@@ -290,7 +296,7 @@ class _Expected:
                 f"the machine has applied up to {machine.applied_index} before anything was: "
                 "start with empty files"
             )
-        if _overrides(machine, "find_receipt"):
+        if _overrides(machine, "find_receipt") or _overrides(machine, "find_keyed_receipt"):
             entries = self.entries = with_tokens(entries, keys)
         self.splits = _overrides(machine, "check_split")
         self.results: list[Any] = []
@@ -521,7 +527,7 @@ class _Life:
             self._story.append(
                 f"crash while applying {_named(entries)}, after {counts.count(lines, 'line')} of its code"
             )
-            _crash(lambda: partial(self._make().apply, entries), lines)
+            self._make.application.crash(lambda: partial(self._make().apply, entries), lines)
         else:
             self._story.append("restart")
         self._machine = self._make()
@@ -546,7 +552,7 @@ class _TwoGroups:
     """One run with a second group on the same host: an unrelated one, or the right side of a split."""
 
     def __init__(
-        self, make: Make, whole: KeyRange | None, expected: _Expected, keys: list[bytes], seed: int
+        self, make: Application, whole: KeyRange | None, expected: _Expected, keys: list[bytes], seed: int
     ) -> None:
         self._make = make
         self._whole = whole
@@ -560,7 +566,7 @@ class _TwoGroups:
         self._ranges = {LEFT: KeyRange()}
         self._machines: dict[GroupId, StateMachine] = {}
         self._open()
-        self._single = expected.durable and isinstance(self._factory, _WithoutIds)
+        self._single = expected.durable and isinstance(self._factory, WithoutIds)
         """A second machine would open the files of the first."""
 
     def check_isolation(self) -> None:
@@ -661,7 +667,7 @@ class _TwoGroups:
     # --- the host ---------------------------------------------------------------------------------------
 
     def _open(self) -> None:
-        self._factory = _start(self._make)
+        self._factory = self._make.start()
         for group, keys in self._ranges.items():
             self._place(group, keys)
 
@@ -680,7 +686,7 @@ class _TwoGroups:
         """Give a group its keys, and a machine if it has none."""
         self._ranges[group] = keys
         if group not in self._machines:
-            self._machines[group] = _machine(self._factory, group, None)
+            self._machines[group] = self._make.machine(self._factory, group, None)
         if self._whole is not None:
             self._machines[group].key_range = keys
         return self._machines[group]
@@ -704,7 +710,7 @@ class _TwoGroups:
 
     def _restore(self, group: GroupId) -> None:
         chunks = list(self._machines[group].snapshot())
-        if isinstance(self._factory, _WithoutIds) and not self._expected.durable:
+        if isinstance(self._factory, WithoutIds) and not self._expected.durable:
             del self._machines[group]  # a new replica has nothing but the snapshot
         self._place(group, self._ranges[group]).restore(iter(chunks))
 
@@ -814,7 +820,7 @@ class _TwoGroups:
             lines = self._random.randrange(2 * self._expected.lines + 1)
             self._story.append(f"crash in it, after {counts.count(lines, 'line')} of code")
             self._close()
-            _crash(prepare, lines)
+            self._make.crash(prepare, lines)
             self._open()
         if self._machines[LEFT].applied_index < entry.index:
             action()
@@ -845,40 +851,7 @@ def _counted(entries: int) -> str:
 
 def _lines(make: MakeOne, entries: list[Entry]) -> int:
     """How many lines of code apply `entries`, each counted once."""
-    machine, ran, before = make(), _Lines(), sys.gettrace()
-    sys.settrace(ran.trace)
-    try:
-        machine.apply(entries)
-    finally:
-        sys.settrace(before)
+    machine, ran = make(), Lines()
+    ran.run(partial(machine.apply, entries))
     machine.discard()
     return len(ran.seen)
-
-
-def _crash(prepare: Callable[[], Callable[[], object]], lines: int) -> None:
-    """Run what `prepare` returns in a process that is killed after so many different lines, or at the end."""
-    child = os.fork()
-    if child:
-        os.waitpid(child, 0)
-        return
-    try:
-        action = prepare()
-        sys.settrace(_Lines(lines).trace)
-        action()
-    finally:
-        os.kill(os.getpid(), signal.SIGKILL)
-
-
-class _Lines:
-    """The lines that ran. A loop's count once, or hardly any crash would come behind a long one."""
-
-    def __init__(self, most: int | None = None) -> None:
-        self._most = most
-        self.seen: set[tuple[CodeType, int]] = set()
-
-    def trace(self, frame: FrameType, event: str, _: object) -> Any:
-        if event == "line":
-            self.seen.add((frame.f_code, frame.f_lineno))
-            if self._most is not None and len(self.seen) > self._most:
-                os.kill(os.getpid(), signal.SIGKILL)
-        return self.trace

@@ -32,7 +32,8 @@ def check_receipts(
     keyed = [(at, each) for at, each in enumerate(entries) if isinstance(each, KeyedEntry)]
     now_ms = max((each.token.time_ms for at, each in keyed if at < len(results)), default=0)
     for at, entry in keyed:
-        found, what = machine.find_receipt(entry.token.id), f"the receipt of the entry at {entry.index}"
+        found = machine.find_keyed_receipt(entry.key, entry.token.id)
+        what = f"the receipt of the entry at {entry.index}"
         is_live = at < len(results) and entry.token.expires_ms > now_ms
         if is_live and found is None and (owned is None or entry.key in owned):
             raise AssertionError(

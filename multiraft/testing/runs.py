@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from math import inf
 from random import Random
@@ -78,6 +79,7 @@ def run_seeds(
         run = make(World(seed), [each for each in FAULTS if each in kinds])
         try:
             with (
+                _quiet(),
                 run.resources,
                 without_real_resources(),
                 patch.object(trio.to_thread, "run_sync", simulated_threads(run.world)),
@@ -92,6 +94,17 @@ def run_seeds(
     if not report.outcomes["completed"]:
         raise _failure(name, f"no call of the workload completed: {dict(report.outcomes)}", seeds[0], [])
     return report
+
+
+@contextmanager
+def _quiet() -> Iterator[None]:
+    """Hosts warn of the faults that are injected. That is printed only if the program has set up logging."""
+    logger, handler = logging.getLogger("multiraft"), logging.NullHandler()
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
 
 
 def _failure(name: str, problem: str, seed: int, events: list[str]) -> AssertionError:

@@ -45,7 +45,7 @@ def test_the_example_passes():
 
 class Forgetful(Range):
     def split(self, entry, right):
-        self.sql("DELETE FROM items WHERE grp = ? AND key = ?", entry.data)
+        self.sql("DELETE FROM items WHERE key = ?", entry.data)
         super().split(entry, right)
 
 
@@ -53,16 +53,18 @@ class Hasty(Range):
     def apply(self, entries):
         for _ in range(1000):
             pass
-        self.advance(entries[-1].index)
-        self.db.execute("RELEASE batch").execute("SAVEPOINT batch")
+        with self.changing(entries[-1].index):
+            pass
+        self.store.db.execute("RELEASE batch").execute("SAVEPOINT batch")
         return super().apply(entries)
 
 
 class Halting(Range):
     def split(self, entry, right):
         for each in filter(None, (self, right)):
-            each.advance(entry.index)
-        self.db.execute("RELEASE batch").execute("SAVEPOINT batch")
+            with each.changing(entry.index):
+                pass
+        self.store.db.execute("RELEASE batch").execute("SAVEPOINT batch")
         super().split(entry, right)
 
 

@@ -14,7 +14,7 @@ import trio
 from multiraft import interfaces
 from multiraft.cluster.machine.answers import BudgetedQuery
 from multiraft.cluster.machine.pages import read_page
-from multiraft.cluster.machine.receipts import KeyedEntry, MemoryReceipts, Token, apply_once, find
+from multiraft.cluster.machine.receipts import KeyedEntry, Lookup, MemoryReceipts, Token, apply_once, find
 from multiraft.cluster.model.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.cluster.planning.pace import PLANS_KEPT, Planned
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
@@ -326,8 +326,8 @@ class Guarded(Divisible):
             return request.run(self.query)
         if type(request) is SizeQuery:
             return measured(self, request.limit)
-        if type(request) is Token:
-            return find(self.machine, self.receipts, request)
+        if type(request) is Lookup:
+            return find(self.machine, self.receipts, *request)
         key, asked = cast("tuple[bytes, object]", request)
         self.read.append(key)
         return self.machine.query(asked) if key in (self.key_range or KeyRange()) else NOT_MINE

@@ -37,7 +37,14 @@ class Token(NamedTuple):
     """The proposer found no receipt at this index. So the log after it shows whether this is a repeat."""
 
 
-Token.multiraft_hook = "find_receipt"  # type: ignore[attr-defined]  # see `hook_of`
+class Lookup(NamedTuple):
+    """The query for a receipt."""
+
+    key: bytes
+    token: Token
+
+
+Lookup.multiraft_hook = "find_receipt"  # type: ignore[attr-defined]  # see `hook_of`
 
 
 class Stored(NamedTuple):
@@ -77,7 +84,11 @@ def digest_of(data: bytes) -> bytes:
 
 
 def stores_receipts(machine: StateMachine) -> bool:
-    return type(machine).find_receipt is not StateMachine.find_receipt
+    kind = type(machine)
+    return (
+        kind.find_receipt is not StateMachine.find_receipt
+        or kind.find_keyed_receipt is not StateMachine.find_keyed_receipt
+    )
 
 
 def would_lose_receipts(machine: StateMachine) -> bool:
@@ -123,10 +134,10 @@ def _chunks(receipts: list[Receipt]) -> Iterator[bytes]:
             first, size = last, 0
 
 
-def find(machine: StateMachine, memory: MemoryReceipts, token: Token) -> Stored | None:
+def find(machine: StateMachine, memory: MemoryReceipts, key: bytes, token: Token) -> Stored | None:
     """The receipt for a token, unless it has expired."""
     if stores_receipts(machine):
-        data = machine.find_receipt(token.id)
+        data = machine.find_keyed_receipt(key, token.id)
     else:
         data = memory[token.id].data if token.id in memory else None
     if data is None:
@@ -156,9 +167,9 @@ def apply_once(machine: StateMachine, memory: MemoryReceipts, entries: Sequence[
 
     for entry in entries:
         if isinstance(entry, KeyedEntry):
-            if entry.token.id in ids or find(machine, memory, entry.token):
+            if entry.token.id in ids or find(machine, memory, entry.key, entry.token):
                 flush()  # before deciding, because earlier entries may store or expire this receipt
-                if stored := find(machine, memory, entry.token):
+                if stored := find(machine, memory, entry.key, entry.token):
                     results.append(stored)
                     continue
             ids.add(entry.token.id)

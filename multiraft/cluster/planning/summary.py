@@ -17,6 +17,7 @@ from multiraft.cluster.model.table import GroupRow
 from multiraft.status import TROUBLES_MAX, GroupLoad, GroupTrouble, HostHealth, Trouble
 from multiraft.types import GroupId, Role
 
+HOSTS_NAMED: Final = 8
 HEAT_ROWS: Final = 128
 BUSIEST: Final = 20
 """Groups in each ranking."""
@@ -40,6 +41,9 @@ class Account:
     rates: Mapping[GroupId, tuple[float, float]] = attrs.field(factory=dict)
     """Writes and reads a second of its busiest replicas."""
     busiest: Sequence[GroupLoad] = ()
+    open_files: str | None = None
+    """A warning, while they are running out."""
+    library_version: str | None = None
 
 
 def whole_health(
@@ -80,7 +84,24 @@ def whole_health(
         ),
         worst=tuple(nsmallest(TROUBLES_MAX, found.values(), key=attrgetter("what", "group"))),
         inconsistent=tuple(sorted(inconsistent.union(own.inconsistent))),
+        warnings=tuple(dict.fromkeys([*own.warnings, *_warnings(accounts)])),
     )
+
+
+def _warnings(accounts: Mapping[str, Account]) -> list[str]:
+    found = [f"{address} {each.open_files}" for address, each in accounts.items() if each.open_files]
+    del found[HOSTS_NAMED:]
+    hosts = defaultdict[str, list[str]](list)
+    for address, each in sorted(accounts.items()):
+        if each.library_version:
+            hosts[each.library_version].append(address)
+    if len(hosts) > 1:
+        versions = "; ".join(
+            f"{version} on {', '.join(its[:HOSTS_NAMED])}{' and more' * (len(its) > HOSTS_NAMED)}"
+            for version, its in sorted(hosts.items())
+        )
+        found.append(f"library versions differ, so replicas may too ({versions}): install one on all hosts")
+    return found
 
 
 def _judged(

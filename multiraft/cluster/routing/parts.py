@@ -6,17 +6,19 @@ from collections.abc import Sequence
 from typing import Any
 
 from multiraft.cluster.routing.router import Router
+from multiraft.database_errors import unless_aborted
 from multiraft.errors import NoSuchRange
 
 
 async def ask_range(router: Router, key: bytes, request: Any) -> Sequence[Any]:
     """The end of the key's range, and its answer. Without a range, only where the next one starts."""
     try:
-        return [*await router.at_key(key, "query", [key, request, False, True], again=True)]
+        end, answer = await router.at_key(key, "query", [key, request, False, True], again=True)
     except NoSuchRange:
         if (gap := router.table.allocation.gap_at(key)) is None:
             raise
         return [gap.end]
+    return [end, unless_aborted(answer)]
 
 
 async def probable_end(router: Router, key: bytes) -> bytes | None:

@@ -11,7 +11,7 @@ import trio
 
 from multiraft.cluster.machine.answers import DEFERRED, BudgetedQuery
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT_KEYED, NOT_MINE, Guarded, pack
-from multiraft.cluster.machine.receipts import Stored, Token, digest_of, would_lose_receipts
+from multiraft.cluster.machine.receipts import Lookup, Stored, Token, digest_of, would_lose_receipts
 from multiraft.cluster.machine.standing import key_range, stamp
 from multiraft.cluster.model.arguments import raw_idempotency_key
 from multiraft.cluster.routing.router import Router
@@ -75,7 +75,7 @@ async def _propose_once(group: Group, arguments: Any) -> object:
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     token = Token(id_, now_ms, now_ms + keep_ms, group.applied)
-    stored: Any = await group.local_query(token)
+    stored: Any = await group.local_query(Lookup(key, token))
     if stored is None:
         stored = await group.propose(cbor2.dumps((FORMAT_KEYED, key, data, *token)))
     else:

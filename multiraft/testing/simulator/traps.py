@@ -38,7 +38,8 @@ class Trap:
 
     def _on_call(self, frame: FrameType, *_: object) -> Any:
         name, caller = frame.f_code.co_name, frame.f_back
-        if name == "__del__" or _package(frame) in _NOT_TRACED:
+        is_machine = frame.f_globals.get("__name__") == "multiraft.sqlite.machine"
+        if name == "__del__" or (_package(frame) in _NOT_TRACED and not is_machine):
             return None
         while caller is not None and _package(caller) in sys.stdlib_module_names:  # contextlib, for one
             caller = caller.f_back

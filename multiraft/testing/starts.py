@@ -1,0 +1,131 @@
+"""Starts, stops and crashes of the application in `check_machine`."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import CodeType, FrameType
+from typing import Any, Final, cast
+
+from multiraft.interfaces import MachineFactory, Machines, StateMachine
+from multiraft.types import GroupId, KeyRange
+
+HANG_S: Final = 10
+
+
+class Application:
+    """Opens the same files again and again. Like a host, it closes what the last start has opened.
+
+    Attributes:
+        has_hung: A forked process did, as libraries with threads may. No further ones are forked.
+    """
+
+    def __init__(self, make: Callable[..., Any], *, has_data_dir: bool) -> None:
+        self._make, self.has_hung = make, False
+        self._owns_files = has_data_dir or _opens_path(make)
+        """Otherwise `close` might close something of the caller's, which the next start needs."""
+        self._open: list[Any] = []
+
+    def start(self) -> MachineFactory:
+        """Returns what the application would pass to `open_host`."""
+        self.stop()
+        try:
+            inspect.signature(self._make).bind()
+        except TypeError:
+            return self._make  # it takes the group id
+        except ValueError:
+            pass  # compiled, without a signature
+        made = self._make()
+        if isinstance(made, Machines) or (callable(made) and not isinstance(made, StateMachine | type)):
+            self._opened(made)
+            return cast("MachineFactory", made)
+        return WithoutIds(self._make, made)
+
+    def machine(self, factory: MachineFactory, group: GroupId, keys: KeyRange | None) -> StateMachine:
+        machine: object = factory(group)
+        if not isinstance(machine, StateMachine):
+            raise AssertionError(f"make returned {machine!r}, no StateMachine")  # noqa: TRY004 - as all others
+        if keys is not None:
+            machine.key_range = keys
+        shares_store = isinstance(factory, Machines) and machine.shares_store
+        if not shares_store and type(machine).close is not StateMachine.close:
+            self._opened(machine)
+        return machine
+
+    def _opened(self, thing: Any) -> None:
+        if self._owns_files and hasattr(thing, "close") and not inspect.iscoroutinefunction(thing.close):
+            self._open.append(thing)
+
+    def stop(self) -> None:
+        while self._open:
+            with suppress(Exception):  # a host only reports it
+                self._open.pop().close()
+
+    def crash(self, prepare: Callable[[], Callable[[], object]], lines: int | None = None) -> bool:
+        """Run what `prepare` returns in a process that dies after so many different lines, or at the end.
+
+        Returns whether it got to the end.
+        """
+        self.stop()
+        if self.has_hung:
+            return False
+        if child := os.fork():
+            status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+            self.has_hung = status == -signal.SIGALRM
+            return status == 0
+        try:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(HANG_S)
+            action = prepare()
+            sys.settrace(Lines(lambda count: _die() if lines is not None and count > lines else None).trace)
+            action()
+            os._exit(0)
+        finally:
+            _die()
+
+
+def _die() -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _opens_path(make: object) -> bool:
+    arguments = (*make.args, *make.keywords.values()) if isinstance(make, partial) else ()
+    return bool(arguments) and all(isinstance(each, (str, os.PathLike)) for each in arguments)
+
+
+class WithoutIds:
+    """The factory of a `make` that knows no group ids. If its machines are durable, all share their files."""
+
+    def __init__(self, make: Callable[[], StateMachine], first: StateMachine) -> None:
+        self._make = make
+        self._unused = [first]
+
+    def __call__(self, _: GroupId) -> StateMachine:
+        return self._unused.pop() if self._unused else self._make()
+
+
+class Lines:
+    """The lines that ran. A loop's count once, or hardly any crash would come behind a long one."""
+
+    def __init__(self, before_new: Callable[[int], object] = int) -> None:
+        self._before_new = before_new
+        self.seen: set[tuple[CodeType, int]] = set()
+
+    def run(self, action: Callable[[], object]) -> None:
+        before = sys.gettrace()
+        sys.settrace(self.trace)
+        try:
+            action()
+        finally:
+            sys.settrace(before)
+
+    def trace(self, frame: FrameType, event: str, _: object) -> Any:
+        if event == "line" and (place := (frame.f_code, frame.f_lineno)) not in self.seen:
+            self.seen.add(place)
+            self._before_new(len(self.seen))
+        return self.trace

@@ -1,0 +1,79 @@
+"""`check_machine` uses locks and threads as a host does."""
+
+import fcntl
+import sqlite3
+import threading
+from functools import partial
+
+import pytest
+
+from docs.examples.ordered import Range, Store
+from multiraft import HostConfig, sync
+from multiraft.cluster import ClusterConfig
+from multiraft.testing import check_machine
+
+PROPOSALS = [(b"%d" % (n % 3), b"x") for n in range(10)]
+
+
+class Locking(Store):
+    def __init__(self, data_dir):
+        self.lock, self.cycle = (data_dir / "locked").open("w"), self
+        fcntl.flock(self.lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        super().__init__(data_dir)
+
+    def close(self):
+        super().close()
+        self.lock.close()
+
+
+class OneThread(Store):
+    def connect(self):
+        return sqlite3.connect(self.path, isolation_level=None)
+
+
+class NotBlocking(Store):
+    def __call__(self, group):
+        return type("Inline", (Range,), {"blocking": False})(self, group)
+
+
+class CommitsInClose(Store):
+    def __call__(self, group):
+        self.db.execute("SAVEPOINT until_close")
+        return type("Unsynced", (Range,), {"sync": lambda _: None})(self, group)
+
+    def close(self):
+        self.db.commit()
+        super().close()
+
+
+def test_a_store_is_closed_before_it_is_opened_again(tmp_path):
+    for make in (Locking, partial(Locking, tmp_path)):
+        check_machine(make, PROPOSALS, seeds=3)
+    Locking(tmp_path).close()
+
+
+@pytest.mark.parametrize(
+    ("store", "problem"),
+    [
+        (OneThread, "in another"),
+        (NotBlocking, "sync in another thread"),
+        (CommitsInClose, "sync and a crash"),
+    ],
+)
+def test_what_would_fail_on_a_host_is_found(store, problem):
+    with pytest.raises(AssertionError, match=problem):
+        check_machine(store, PROPOSALS, seeds=0)
+
+
+def test_a_blocking_machine_is_synced_by_the_thread_that_applies(tmp_path, monkeypatch):
+    def noting(method):
+        return lambda *arguments: threads.setdefault(method, threading.get_ident()) and method(*arguments)
+
+    threads = {}
+    for name in ("apply", "sync"):
+        monkeypatch.setattr(Range, name, noting(getattr(Range, name)))
+    host = HostConfig(data_dir=tmp_path, listen="127.0.0.1:0", drain_s=0, snapshot_interval_entries=5)
+    with sync.open_cluster(ClusterConfig(host=host), Store) as cluster:
+        while len(threads) < 2:
+            cluster.propose(b"a", b"1")
+    assert len({*threads.values()}) == 1

@@ -1,0 +1,48 @@
+"""A `SqliteMachine` that is called without a host."""
+
+import sqlite3
+
+from multiraft import Entry
+from multiraft.database_errors import unless_aborted
+from multiraft.sqlite import SqliteMachine
+
+SERIES = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s) "
+
+
+class Direct(SqliteMachine):
+    """A request is a script, or a function of the connection."""
+
+    max_steps, max_bytes = 1_000_000, 8 << 20
+
+    def write(self, db, entry):
+        return self.read(db, entry.data)
+
+    def read(self, db, request):
+        if callable(request):
+            return request(db)
+        *first, last = request.split(";;")
+        return db.executescript(";".join(first)).execute(last).fetchall()
+
+    def propose(self, request):
+        return unless_aborted(*self.apply([Entry(self.applied_index + 1, 1, request)]))
+
+    def ask(self, request):
+        return unless_aborted(self.query(request))
+
+    def state(self):
+        return b"".join(self.canonical_state())
+
+
+def catching(*statements):
+    def run(db):
+        errors = []
+        for each in statements:
+            try:
+                db.execute(each).fetchall()
+            except Exception as error:
+                errors.append(
+                    error.sqlite_errorname if isinstance(error, sqlite3.IntegrityError) else "other"
+                )
+        return errors
+
+    return run
