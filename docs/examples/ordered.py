@@ -225,16 +225,16 @@ class Range(StateMachine):
     def choose_split_key(self) -> Any:
         half = self.estimate_size() // 2
         for extent in self.extents:
-            if half < extent.size and (key := self.key_after(extent, half)):
+            if extent.size > max(half, 0) and (key := self.key_after(extent, half)):
                 return key
             half -= extent.size
         return None
 
     def key_after(self, extent: Extent, size: int) -> Any:
-        """The first key that has at least `size` bytes of the extent before it."""
-        before = f"sum({ROW_SIZE}) OVER (ORDER BY key) - ({ROW_SIZE})"
-        rows = f"SELECT key, {before} AS bytes FROM items WHERE {extent.where}"
-        return self.one(f"SELECT min(key) FROM ({rows}) WHERE bytes >= ?", size)
+        """A key with about `size` bytes of the extent before it, never its first. Reads only the index."""
+        rows = f"FROM items WHERE {extent.where}"
+        before = self.one(f"SELECT count() {rows}") * size // extent.size
+        return self.one(f"SELECT key {rows} ORDER BY key LIMIT 1 OFFSET ?", max(before, 1))
 
     def cut(self, key: bytes) -> int:
         """Let an extent start at `key`, and return its place."""

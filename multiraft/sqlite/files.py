@@ -109,7 +109,8 @@ class File:
             )
 
     def wal_bytes(self) -> int:
-        return os.path.getsize(f"{self._path}-wal")
+        with self._lock:
+            return 0 if self._db is None else os.path.getsize(f"{self._path}-wal")
 
     def captured(self, read: Callable[[sqlite3.Connection], Iterable[bytes]]) -> Iterator[bytes]:
         """What `read` yields for the database as it is now, however late it is iterated."""
