@@ -50,7 +50,7 @@ def migrate(cluster: Any, tenant: bytes) -> None:
 
 
 def main(data_dir: str) -> None:
-    host = HostConfig(data_dir=data_dir, listen="127.0.0.1:0", machine_threads=4)
+    host = HostConfig(data_dir=data_dir, listen="127.0.0.1:0")
     with sync.open_cluster(ClusterConfig(host=host, ranges="explicit"), Tenant) as cluster:
         cluster.create_range(b"acme", b"acme\0")
         migrate(cluster, b"acme")

@@ -55,7 +55,8 @@ FOREIGN = re.compile(r"""<(?:script|link|img|iframe)\b[^>]*\b(?:src|href)=["']?(
 REFERENCE = {
     "Hosts": "open_host Host load_config log_to_stderr",
     "Groups": "Group Member Role SnapshotInfo",
-    "State machines": "StateMachine Entry KeyRange to_chunks from_chunks sqlite.SqliteMachine testing.check_machine",
+    "State machines": "StateMachine Entry KeyRange to_chunks from_chunks testing.check_machine",
+    "SQL per tenant": "sqlite.SqliteMachine",
     "Configuration": "HostConfig TlsConfig ReadMode RecoveryMode",
     "Clusters": (
         "cluster.open_cluster cluster.ClusterConfig cluster.Cluster cluster.connect_cluster "

@@ -45,7 +45,8 @@ async def open_cluster(config: ClusterConfig, machines: AnyFactory) -> AsyncIter
 
     Args:
         config: The host's configuration.
-        machines: As for `open_host`. Entries have their `key`; queries come without it.
+        machines: As for `open_host`. Entries have their `key`; queries come without it. An
+            attribute `min_machine_threads` of the factory raises `machine_threads` to that.
 
     Raises:
         ClusterMismatch: A host in `join` belongs to another cluster or application.
@@ -93,7 +94,10 @@ async def open_node(
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     if kind != PROGRAM and isinstance(config, ClusterConfig) and config.ranges == "explicit":
         raise ConfigError("ranges", '"explicit" is for open_cluster; the ranges of a database cover all keys')
+    threads = getattr(machines, "min_machine_threads", None)
     own = label or await checked_label(config, MACHINES if kind == PROGRAM else "")
+    if isinstance(threads, int) and threads > config.host.machine_threads:
+        config = attrs.evolve(config, host=attrs.evolve(config.host, machine_threads=threads))
     own_http |= isinstance(config, PeersConfig)
     wrap = partial(machines_of, wrap=guarded if kind == PROGRAM else lambda machine: machine)
     opener = open_host if own_http else partial(open_with, install=serve)

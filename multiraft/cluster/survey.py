@@ -18,13 +18,13 @@ import cbor2
 import trio
 
 from multiraft import __version__, cbor
+from multiraft.cluster.machine.machines import Guarded
 from multiraft.cluster.machine.standing import is_blank, present
 from multiraft.cluster.model.table import GroupRow, HostRow
 from multiraft.cluster.planning.summary import BUSIEST, Account
 from multiraft.cluster.routing.router import Router
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import MultiraftError
-from multiraft.groups.contract import inner
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
 from multiraft.runtime.system import open_files_warning
@@ -253,7 +253,8 @@ class Survey:
 
 def _library_version(groups: Iterable[Group]) -> str | None:
     """Read from the classes, so that no code of the application runs."""
-    versions = (kind.library_version for kind in {type(inner(group.machine)) for group in groups})
+    kinds = {type(group.machine.machine) for group in groups if isinstance(group.machine, Guarded)}
+    versions = (kind.library_version for kind in kinds)
     return ", ".join(sorted({each for each in versions if isinstance(each, str)}))[:200] or None
 
 

@@ -25,6 +25,8 @@ TICK_STEPS: Final = 100_000
 PYTHON_STEPS: Final = 100
 """Charged for a statement or a time function, whose cost is mostly outside that machine."""
 VALUE_BYTES: Final = 16 << 20
+PATH_BYTES: Final = 64 << 10
+"""Replaces it in a long recursion that concatenates. Around a cycle, that would copy terabytes."""
 OBJECT_BYTES: Final = 48
 """Charged for each row and value that is fetched, beside its content."""
 READ_S: Final = 10.0
@@ -35,6 +37,13 @@ WRONG_SQL: Final = (
     *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_LOCKED),
 )
 """Every replica gets these errors. LOCKED comes from dropping a table while the same call reads it."""
+
+
+REDEFINED_INDEX: Final = """
+SELECT name FROM sqlite_master WHERE type = 'index' AND tbl_name = ?1 AND instr(lower(sql), (
+    SELECT lower('"' || name || '"') FROM pragma_table_xinfo(?1) ORDER BY cid DESC LIMIT 1
+)) > instr(sql, '(')"""
+"""A "string" in an index comes to mean a new column of that name, and the index is then corrupt."""
 
 
 def code_of(error: BaseException) -> int | None:
@@ -49,8 +58,9 @@ class _Statement:
     refusal: str | None = None
     """SQLite replaces the error of a callback with a text of its own."""
     actions: set[int] = attrs.Factory(set)
+    altered: str = ""
     written: set[str] = attrs.Factory(set)
-    ticks: int = 0
+    began_s: float = attrs.Factory(time.thread_time)
 
 
 @attrs.define
@@ -89,8 +99,8 @@ class Connection(sqlite3.Connection):
         # The authorizer sees neither a column's DEFAULT nor the arguments of a function.
         for name, reason in rules.REFUSED_FUNCTIONS.items():
             super().create_function(name, -1, partial(self._refuse, reason))
-        for name in rules.TIME_FUNCTIONS:
-            super().create_function(name, -1, partial(self._time, name), deterministic=True)
+        for name, count in rules.TIME_FUNCTIONS.items():
+            super().create_function(name, count, partial(self._time, name), deterministic=True)
 
     def own(self, sql: str, *parameters: object) -> Any:
         """Run a statement without rules. Returns its first value, if any."""
@@ -141,11 +151,16 @@ class Connection(sqlite3.Connection):
         call.statement = statement = _Statement(sql)
         call.charge(PYTHON_STEPS)
         super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
+        if self._step(rules.is_too_deep, sql):
+            call.fail(Abort(f"the statement has over {rules.SELECTS_MAX} SELECTs: use several instead"))
         try:
             self._step(execute, sql, parameters)
         finally:  # INSERT OR FAIL keeps its first rows
             if call.failure is None and any(map(self._has_largest_rowid, statement.written)):
                 call.fail(Abort(rules.LARGEST_ROWID))
+        adds_column = statement.altered and "add" in sql.lower().split()
+        if adds_column and (index := self._step(self.own, REDEFINED_INDEX, statement.altered)):
+            call.fail(Abort(f"index {index} has this name as a string: use single quotes there instead"))
 
     def _step(self, method: Callable[..., Any], *arguments: object) -> Any:
         """Every error of SQLite passes here before the application can catch it."""
@@ -154,7 +169,7 @@ class Connection(sqlite3.Connection):
             return method(*arguments)
         except MemoryError as error:
             call.fail(error)
-        except (sqlite3.Error, OverflowError, TypeError, ValueError) as error:
+        except (sqlite3.Error, BufferError, OverflowError, TypeError, ValueError) as error:
             code, refusal = code_of(error), call.statement.refusal
             if code == sqlite3.SQLITE_READONLY and call.is_read:
                 refusal = "a query cannot change the database: use a proposal instead"
@@ -169,19 +184,20 @@ class Connection(sqlite3.Connection):
     def _has_largest_rowid(self, table: str) -> bool:
         quoted = table.replace('"', '""')
         try:
+            # A view may be endless. `_authorize` refuses it, by its `source`.
             return bool(self.own(f'SELECT 1 FROM "{quoted}" WHERE _rowid_ = 0x7fffffffffffffff'))
         except sqlite3.Error as error:
-            if code_of(error) != sqlite3.SQLITE_ERROR:  # otherwise it has no rowids
+            if code_of(error) not in WRONG_SQL:  # otherwise it has no rowids
                 self._current().fail(error)
             return False
 
     # --- what SQLite calls ------------------------------------------------------------------------
 
     def _authorize(
-        self, action: int, first: str | None, second: str | None, schema: str | None, _: object
+        self, action: int, first: str | None, second: str | None, schema: str | None, source: str | None
     ) -> int:
         if (call := self._call) is None:
-            return sqlite3.SQLITE_OK
+            return sqlite3.SQLITE_OK if source is None else sqlite3.SQLITE_DENY
         statement, names = call.statement, ((first or "").lower(), (second or "").lower())
         statement.actions.add(action)
         refusal = rules.action_refusal(statement.sql, action, *names, schema)
@@ -189,10 +205,14 @@ class Connection(sqlite3.Connection):
             # ADD COLUMN tests its constraints with quick_check.
             may_differ = call.is_read or sqlite3.SQLITE_ALTER_TABLE in statement.actions
             refusal = refusal or rules.pragma_refusal(*names, may_differ=may_differ)
+        elif action == sqlite3.SQLITE_FUNCTION and statement.actions.isdisjoint(rules.DEFINES_TABLE):
+            refusal = rules.REFUSED_FUNCTIONS.get(names[1])  # only some versions ask about a DEFAULT
+        elif action == sqlite3.SQLITE_ALTER_TABLE:
+            statement.altered = second or ""
         if refusal:
             statement.refusal = refusal
             return sqlite3.SQLITE_DENY
-        if action in rules.WRITES and first and not first.startswith("sqlite_"):
+        if action in rules.WRITES and first and first not in ("sqlite_master", "sqlite_temp_master"):
             statement.written.add(first)
         return sqlite3.SQLITE_OK
 
@@ -201,10 +221,12 @@ class Connection(sqlite3.Connection):
         if (call := self._call) is None:
             return
         call.charge(TICK_STEPS)
-        if sqlite3.SQLITE_RECURSIVE in call.statement.actions:
-            # A recursion that extends a path around a cycle would copy terabytes within its steps.
-            call.statement.ticks += 1
-            super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES // call.statement.ticks)
+        if (
+            not call.is_read
+            and sqlite3.SQLITE_RECURSIVE in call.statement.actions
+            and "||" in call.statement.sql
+        ):
+            super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, PATH_BYTES)
         if call.is_read and time.thread_time() > call.began_s + READ_S:
             call.fail(Abort(f"the query takes over {READ_S:.0f} s: use an index or a LIMIT instead"))
 
@@ -224,7 +246,9 @@ class Connection(sqlite3.Connection):
 
     # --- what the application calls ---------------------------------------------------------------
 
-    def cursor(self) -> Cursor:  # type: ignore[override]  # another class would pass by `_step`
+    def cursor(self, factory: object = sqlite3.Cursor) -> Cursor:  # type: ignore[override]  # only ours
+        if factory is not sqlite3.Cursor:
+            raise sqlite3.ProgrammingError("other cursors are not checked: use row_factory instead")
         cursor = super().cursor(Cursor)
         self._current().cursors.add(cursor)
         return cursor
@@ -272,13 +296,9 @@ class Cursor(sqlite3.Cursor):
 
     def executescript(self, script: str, /) -> Self:
         """Unlike that of sqlite3, it stays within the transaction."""
-        statement = ""
-        for part in self.connection._step(str.split, script, ";"):
-            statement += part + ";"
-            if self.connection._step(sqlite3.complete_statement, statement):
-                self.execute(statement).fetchall()
-                statement = ""
-        return self.execute(statement)
+        for statement in self.connection._step(list, rules.statements(script)):
+            self.execute(statement).fetchall()
+        return self
 
     def __next__(self) -> Any:
         factory, self.row_factory = self.row_factory, None
@@ -297,7 +317,8 @@ class Cursor(sqlite3.Cursor):
         return next(self, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        return [*islice(self, self.arraysize if size is None else size)]
+        size = self.arraysize if size is None else size
+        return [*islice(self, None if size < 0 else size)]
 
     def fetchall(self) -> list[Any]:
         return [*self]

@@ -15,7 +15,7 @@ from typing import Final
 
 from multiraft.errors import LaterVersion, StorageFailed
 from multiraft.runtime import system
-from multiraft.sqlite.connection import Connection
+from multiraft.sqlite.connection import WRONG_SQL, Connection, code_of
 
 FORMAT: Final = 1
 APPLICATION_ID: Final = int.from_bytes(b"mrft")
@@ -135,10 +135,7 @@ class File:
                     "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA locking_mode = EXCLUSIVE"
                 )
                 reader.backup(copy)
-            # Damage must not spread to other replicas and backups. Other findings are about constraints.
-            reader.execute("PRAGMA ignore_check_constraints = ON")
-            if (finding := reader.execute("PRAGMA quick_check(1)").fetchall()[0][0]).startswith("***"):
-                raise StorageFailed(f"{self._path} is damaged: {finding}")
+            _check_pages(reader, self._path)
             yield from iter(partial(file.read, CHUNK_BYTES), b"")
 
     def replace(self, chunks: Iterable[bytes]) -> None:
@@ -185,6 +182,19 @@ def _make_room() -> None:
                 file.close()
             finally:
                 file._lock.release()
+
+
+def _check_pages(reader: sqlite3.Connection, path: str) -> None:
+    """Damage must not spread to other replicas and backups."""
+    reader.execute("PRAGMA ignore_check_constraints = ON")
+    try:
+        [(finding,)] = reader.execute("PRAGMA quick_check(1)")
+    except sqlite3.Error as error:
+        if code_of(error) in WRONG_SQL:  # of a generated column, which is evaluated after the pages
+            return
+        raise
+    if finding.startswith("***"):  # other findings are about constraints
+        raise StorageFailed(f"{path} is damaged: {finding}")
 
 
 def _index_at(path: str, options: str = "") -> int | None:

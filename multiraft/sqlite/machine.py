@@ -19,7 +19,7 @@ from multiraft.types import Entry, GroupId
 
 PAGES_MAX: Final = (1 << 30) - 1
 QUICK_S: Final = 0.5
-"""What a call has written in this CPU time fits into memory."""
+"""What a statement has written in this CPU time fits into memory."""
 
 
 class SqliteMachine(StateMachine):
@@ -35,6 +35,9 @@ class SqliteMachine(StateMachine):
     max_bytes: int = 128 << 20
     """What one call may fetch, and by how much it may grow the file. It must be equal on all hosts."""
 
+    min_machine_threads: int = 4
+    """A cluster's host has at least so many `machine_threads`, so that a slow call delays no other range."""
+
     blocking = True
     shares_store = False
     snapshot_on_demand = True
@@ -42,6 +45,7 @@ class SqliteMachine(StateMachine):
 
     def __init__(self, group_id: GroupId, data_dir: Path) -> None:
         self.__file = File(f"{Path(data_dir).absolute()}/sqlite/{group_id}.sqlite3")
+        self.__damage: Exception | None = None
 
     def write(self, db: sqlite3.Connection, entry: Entry) -> object:
         """Apply one proposal, as one transaction, and return its result. It runs on every replica.
@@ -60,6 +64,8 @@ class SqliteMachine(StateMachine):
         return self.__file.applied_index
 
     def apply(self, entries: Sequence[Entry]) -> list[object]:
+        if self.__damage is not None:  # a query found it, and only a stopped replica is rebuilt
+            raise self.__damage
         results = []
         for entry in entries:
             try:
@@ -81,27 +87,31 @@ class SqliteMachine(StateMachine):
         A second attempt that writes nothing before its commit tells them apart. It is not made if temporary
         files may be what filled the disk, as they would fill the memory too.
         """
-        began_s = time.thread_time()
+        call = self.__call(is_read=False)
         try:
-            return self.__attempt(entry, in_memory=False)
+            return self.__attempt(entry, call, in_memory=False)
         except sqlite3.Error as error:
             if code_of(error) != sqlite3.SQLITE_FULL:
                 raise
-            if self.__file.wal_bytes() < self.max_bytes // 2 and time.thread_time() > began_s + QUICK_S:
+            is_quick = time.thread_time() < call.statement.began_s + QUICK_S
+            if not is_quick and self.__file.wal_bytes() < self.max_bytes // 2:
                 raise
         try:
-            return self.__attempt(entry, in_memory=True)
+            return self.__attempt(entry, self.__call(is_read=False), in_memory=True)
         finally:
             self.__file.close()
 
-    def __attempt(self, entry: Entry, *, in_memory: bool) -> object:
+    def __call(self, *, is_read: bool) -> Call:
+        return Call(is_read, self.max_steps, self.max_bytes)
+
+    def __attempt(self, entry: Entry, call: Call, *, in_memory: bool) -> object:
         with self.__file.connection() as db:
             if in_memory:
                 db.own_script("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")
             _begin(db, entry, db.own("PRAGMA page_count") + self.max_bytes // PAGE_BYTES)
             try:
-                with db.lent(Call(is_read=False, steps_left=self.max_steps, bytes_left=self.max_bytes)):
-                    result = self.write(db, entry)
+                with db.lent(call):
+                    result = _without_rows(self.write(db, entry))
             except sqlite3.Error as error:
                 if in_memory and code_of(error) == sqlite3.SQLITE_FULL:
                     raise Abort(
@@ -116,10 +126,14 @@ class SqliteMachine(StateMachine):
         with self.__file.connection() as db:
             db.own_script("PRAGMA query_only = ON; BEGIN")
             try:
-                with db.lent(Call(is_read=True, steps_left=self.max_steps, bytes_left=self.max_bytes)):
-                    return self.read(db, request)
+                with db.lent(self.__call(is_read=True)):
+                    return _without_rows(self.read(db, request))
             except Abort as abort:
                 return abort.as_result()
+            except sqlite3.DatabaseError as error:
+                if code_of(error) == sqlite3.SQLITE_CORRUPT:
+                    self.__damage = error
+                raise
             finally:
                 db.own("PRAGMA query_only = OFF")
 
@@ -138,6 +152,7 @@ class SqliteMachine(StateMachine):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.__file.replace(chunks)
+        self.__damage = None
 
     def discard(self) -> None:
         self.__file.delete()
@@ -184,8 +199,23 @@ def _contents(reader: sqlite3.Connection) -> Iterator[bytes]:
 
 
 def _all_rows(reader: sqlite3.Connection, table: str) -> str:
-    quoted = table.replace('"', '""')
-    # Only a table WITHOUT ROWID is an index itself.
-    if key := reader.execute("SELECT cid FROM pragma_index_info(?)", [table]).fetchall():
-        return f'SELECT * FROM "{quoted}" ORDER BY {", ".join(str(column + 1) for (column,) in key)}'
-    return f'SELECT _rowid_, * FROM "{quoted}" ORDER BY _rowid_'
+    """Without generated columns, whose expressions can fail."""
+
+    def names(pragma: str) -> str:
+        return ", ".join(
+            _quoted(name) for (name,) in reader.execute(f"SELECT name FROM {pragma}(?)", [table])
+        )
+
+    key = names("pragma_index_info") or "_rowid_"  # only a table WITHOUT ROWID is an index itself
+    return f"SELECT {key}, {names('pragma_table_info')} FROM {_quoted(table)} ORDER BY {key}"
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _without_rows(result: object) -> object:
+    """A `Row` cannot be copied. Callers get a list either way."""
+    if type(result) is list and result and isinstance(result[0], sqlite3.Row):
+        return [*map(_without_rows, result)]
+    return tuple(result) if isinstance(result, sqlite3.Row) else result

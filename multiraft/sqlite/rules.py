@@ -5,11 +5,14 @@ These rules decide what a logged entry does, so a change to them is a change of 
 
 from __future__ import annotations
 
+import re
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 RESERVED: Final = "multiraft_"
+SELECTS_MAX: Final = 1000
+_QUOTED_OR_END: Final = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|--.*|/\*(?s:.*?)(?:\*/|\Z)|;""")
 
 CLOCK: Final = "reads the host's clock or time zone: pass the time as a parameter instead"
 TRANSACTION: Final = "each call is one transaction: return to commit it, or raise Abort to undo it, instead"
@@ -29,10 +32,12 @@ REFUSED_FUNCTIONS: Final = {
     }.items()
     for name in names.split()
 }
-TIME_FUNCTIONS: Final = ("date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff")
+TIME_FUNCTIONS: Final = {
+    **dict.fromkeys(("date", "time", "datetime", "julianday", "unixepoch", "strftime"), -1),
+    "timediff": 2,
+}
+"""With their numbers of arguments."""
 
-STORED_PRAGMAS: Final = ("user_version", "defer_foreign_keys")
-"""The first is part of the database, and the second ends with the transaction."""
 SCHEMA_PRAGMAS: Final = (
     *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo"),
     *("foreign_key_list", "foreign_key_check"),
@@ -48,6 +53,7 @@ REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_TRANSACTION: TRANSACTION,
     sqlite3.SQLITE_SAVEPOINT: TRANSACTION,
     sqlite3.SQLITE_ATTACH: "ATTACH reaches other files: query that range through the cluster instead",
+    sqlite3.SQLITE_DETACH: "nothing can be attached: query other ranges through the cluster instead",
     sqlite3.SQLITE_ANALYZE: "ANALYZE can give replicas different query plans: use INDEXED BY instead",
     sqlite3.SQLITE_CREATE_VTABLE: "virtual tables keep state on the connection: use ordinary tables instead",
 }
@@ -57,30 +63,43 @@ def action_refusal(sql: str, action: int, first: str, second: str, schema: str |
     """Judge a call of SQLite's authorizer, whose names are in lower case here."""
     if action in REFUSED_ACTIONS:
         return REFUSED_ACTIONS[action]
-    if action == sqlite3.SQLITE_FUNCTION:
-        return REFUSED_FUNCTIONS.get(second)
     if schema == "temp" and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_PRAGMA):
         return "temporary objects stay on one connection: use WITH or an ordinary table instead"
-    if first.startswith(RESERVED) or second.startswith(RESERVED):
+    if action != sqlite3.SQLITE_PRAGMA and (first.startswith(RESERVED) or second.startswith(RESERVED)):
         return OWN_TABLES
     if first in LOCAL_TABLES:
         return f"{first} differs between replicas: use your own tables instead"
     # The authorizer is not told of columns, new names and the targets of foreign keys.
     if action in DEFINES and RESERVED in sql.lower():
         return OWN_TABLES
-    if action in DEFINES_TABLE and "_rowid_" in sql.lower():
+    if action in DEFINES and "_rowid_" in sql.lower():
         return "the name _rowid_ is reserved: use another one instead"
     return None
 
 
 def pragma_refusal(name: str, argument: str, *, may_differ: bool) -> str | None:
-    if name in STORED_PRAGMAS or (name in SCHEMA_PRAGMAS and argument):
+    if name == "user_version" or name in (SCHEMA_PRAGMAS if argument else ("page_size",)):
         return None
     if name in (*SCHEMA_PRAGMAS, *LOCAL_PRAGMAS):
         return None if may_differ else f"PRAGMA {name} can differ between replicas: use it in a query instead"
-    if name == "foreign_keys":
-        return "foreign keys are always enforced: use PRAGMA defer_foreign_keys instead"
+    if name in ("foreign_keys", "defer_foreign_keys"):  # the second ends with the transaction
+        is_on = argument in ("", "1", "on", "true", "yes")
+        return None if is_on else "foreign keys are always enforced: use defer_foreign_keys = ON instead"
     return f"PRAGMA {name} is not replicated: leave it out, and use a table or user_version instead"
+
+
+def statements(script: str) -> Iterator[str]:
+    start = 0
+    for token in _QUOTED_OR_END.finditer(script):
+        if token[0] == ";" and sqlite3.complete_statement(statement := script[start : token.end()]):
+            yield statement
+            start = token.end()
+    yield script[start:]
+
+
+def is_too_deep(sql: str) -> bool:
+    """Older versions of SQLite overflow the stack on a long chain of subqueries."""
+    return len(sql) > SELECTS_MAX and _QUOTED_OR_END.sub("", sql).lower().count("select") > SELECTS_MAX
 
 
 def reads_clock(function: str, arguments: Sequence[object]) -> bool:

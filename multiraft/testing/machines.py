@@ -36,6 +36,7 @@ from typing import Any, Final, cast
 import cbor2
 
 from multiraft import counts
+from multiraft.database_errors import ABORTED
 from multiraft.host.factory import AnyFactory, takes_data_dir, with_data_dir
 from multiraft.interfaces import Machines, StateMachine
 from multiraft.size_hooks import measured
@@ -94,16 +95,30 @@ def check_machine(
             state, or a durable machine forgets or repeats; with the seed, and what had happened.
         ValueError: There is nothing to apply.
     """
+    with _application(make, closes=takes_data_dir(make) and _reopens(make)) as application:
+        _check(application, proposals, queries, seeds, split_keys, cluster)
+
+
+def _reopens(make: Make) -> bool:
+    """Not if it keeps one handle for each directory, which `close` would end for all later starts."""
+    with suppress(Exception), _application(make, closes=True) as application:
+        for _ in range(2):
+            machine = MakeOne(application, KeyRange())()
+            list(machine.snapshot())
+        return True
+    return False
+
+
+@contextmanager
+def _application(make: Make, *, closes: bool) -> Iterator[Application]:
     with TemporaryDirectory(prefix="multiraft-") as directory:
-        if has_data_dir := takes_data_dir(make):
-            make = with_data_dir(make, Path(directory))
-        application = Application(make, has_data_dir=has_data_dir)
+        application = Application(
+            with_data_dir(make, Path(directory)) if takes_data_dir(make) else make, closes=closes
+        )
         try:
-            _check(application, proposals, queries, seeds, split_keys, cluster)
+            yield application
         finally:
             application.stop()
-    if application.has_hung:
-        _warn("the machine hangs in a forked process, so its crashes were only restarts", stacklevel=2)
 
 
 def _check(
@@ -138,7 +153,13 @@ def _check(
                 _warn(f"{problem}, so splits are not checked. Pass split_keys, or []", stacklevel=3)
                 points = []
     if expected.durable:
-        _check_durable(one, expected)
+        if make.closes:
+            _check_without_close(one, expected)
+        check_threads(one(), expected.entries[:BATCH_MAX])
+    if make.has_hung:
+        _warn("the machine hangs in a forked process, so some crashes were only restarts", stacklevel=3)
+    if all(type(result) is dict and ABORTED in result for result in expected.results):
+        _warn(f"every proposal aborts, the first with {expected.results[0][ABORTED]!r}", stacklevel=3)
     make.stop()
     expected.compare(_elsewhere(one, payloads, keys, expected.queries))
 
@@ -216,25 +237,31 @@ class MakeOne:
         return cast("StateMachine", _Sharing(factory, machine)) if isinstance(factory, Machines) else machine
 
 
-def _check_durable(make: MakeOne, expected: _Expected) -> None:
-    """What the lives do not show: they have one thread, and a `close` may write what `sync` has not."""
+def _check_without_close(make: MakeOne, expected: _Expected) -> None:
+    """In the lives, `close` may write what `sync` or `discard` has not."""
     entries = expected.entries[:BATCH_MAX]
 
-    def apply_and_sync(machine: StateMachine) -> None:
-        machine.apply(entries)
-        machine.sync()
+    def index_after_crash(*, discards: bool, closes: bool = False) -> Index | None:
+        def run() -> None:
+            (machine := make()).apply(entries)
+            machine.sync()
+            if discards:
+                machine.discard()
+            if closes:
+                make.application.stop()
 
-    def discard(machine: StateMachine) -> None:
-        machine.discard()  # a bound method alone would not keep a shared store open
+        has_ended = make.application.crash(lambda: run)
+        index = (machine := make()).applied_index
+        if index:
+            machine.discard()
+        return index if has_ended else None
 
-    has_ended = make.application.crash(lambda: partial(apply_and_sync, make()))
-    if (index := make().applied_index) != entries[-1].index and has_ended:
-        raise AssertionError(f"after sync and a crash applied_index is {index}, not {entries[-1].index}")
-    if make.application.crash(lambda: partial(discard, make())) and (index := make().applied_index):
+    if index_after_crash(discards=False, closes=True) != (last := entries[-1].index):
+        return  # this process does not see what another one writes
+    if (index := index_after_crash(discards=False)) not in (None, last):
+        raise AssertionError(f"after sync and a crash applied_index is {index}, not {last}")
+    if index := index_after_crash(discards=True):
         raise AssertionError(f"after discard and a crash a new machine has applied_index {index}")
-    if make().applied_index:
-        discard(make())
-    check_threads(machine := make(), partial(expected.check_apply, machine, 0, len(entries)))
 
 
 @contextmanager
@@ -305,6 +332,7 @@ class _Expected:
                 self.answers[count] = [deepcopy(machine.query(request)) for request in queries]
             if count < len(entries):
                 self.results += deepcopy(_applied(machine, [entries[count]]))
+        self.state = _canonical(machine)
         machine.sync()
         del machine
         again = make()
@@ -398,6 +426,14 @@ def _live_here() -> None:
     pickle.dump(_Expected(make, _entries(proposals, keys), queries, keys), answer)
 
 
+def _canonical(machine: StateMachine) -> bytes | None:
+    """None if `multiraft check` could not compare it either."""
+    with suppress(Exception):
+        chunks = machine.canonical_state()
+        return b"".join(each[1] if isinstance(each, tuple) else each for each in chunks)
+    return None
+
+
 def _applied(machine: StateMachine, entries: list[Entry]) -> list[Any]:
     results = machine.apply(entries)
     if results is None or len(results) != len(entries):
@@ -442,6 +478,10 @@ class _Life:
             while self._count < len(self._expected.entries):
                 self._apply()
             self._query()
+            if _canonical(self._machine) != self._expected.state:
+                raise AssertionError(
+                    "canonical_state is not as the first time: use no clock and no randomness"
+                )
             if self._expected.durable:
                 self._machine.discard()
 
@@ -520,6 +560,7 @@ class _Life:
                 self._install()
             return
         del self._machine
+        self._make.application.stop()
         gc.collect(1)  # so that files in cycles are closed
         entries = self._next()
         if entries and hasattr(os, "fork") and self._random.random() < 0.7:
@@ -675,6 +716,7 @@ class _TwoGroups:
         while self._machines:
             self._machines.popitem()[1].sync()
         del self._factory
+        self._make.stop()
         gc.collect(1)  # so that files in cycles are closed
 
     def _restart(self) -> None:

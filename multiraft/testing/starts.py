@@ -6,6 +6,7 @@ import inspect
 import os
 import signal
 import sys
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -15,21 +16,25 @@ from typing import Any, Final, cast
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
 from multiraft.types import GroupId, KeyRange
 
-HANG_S: Final = 10
+HANG_S: Final = 5
 
 
 class Application:
-    """Opens the same files again and again. Like a host, it closes what the last start has opened.
+    """Opens the same files again and again.
 
     Attributes:
+        closes: Whether what a start has opened is closed before the next, as by a host. Otherwise it is only
+            dropped, until a start fails: `close` may close something that the caller keeps for all starts.
         has_hung: A forked process did, as libraries with threads may. No further ones are forked.
     """
 
-    def __init__(self, make: Callable[..., Any], *, has_data_dir: bool) -> None:
-        self._make, self.has_hung = make, False
-        self._owns_files = has_data_dir or _opens_path(make)
-        """Otherwise `close` might close something of the caller's, which the next start needs."""
+    def __init__(self, make: Callable[..., Any], *, closes: bool) -> None:
+        self._make, self.closes, self.has_hung = make, closes, False
         self._open: list[Any] = []
+        self._dropped: list[weakref.ref[Any]] = []
+
+    def __getstate__(self) -> object:
+        return vars(self) | {"_dropped": []}
 
     def start(self) -> MachineFactory:
         """Returns what the application would pass to `open_host`."""
@@ -40,14 +45,15 @@ class Application:
             return self._make  # it takes the group id
         except ValueError:
             pass  # compiled, without a signature
-        made = self._make()
+        made = self._unlocked(self._make)
         if isinstance(made, Machines) or (callable(made) and not isinstance(made, StateMachine | type)):
             self._opened(made)
             return cast("MachineFactory", made)
         return WithoutIds(self._make, made)
 
     def machine(self, factory: MachineFactory, group: GroupId, keys: KeyRange | None) -> StateMachine:
-        machine: object = factory(group)
+        make = partial(factory, group)
+        machine: object = self._unlocked(make) if group == 1 else make()  # it may know no other group
         if not isinstance(machine, StateMachine):
             raise AssertionError(f"make returned {machine!r}, no StateMachine")  # noqa: TRY004 - as all others
         if keys is not None:
@@ -58,13 +64,28 @@ class Application:
         return machine
 
     def _opened(self, thing: Any) -> None:
-        if self._owns_files and hasattr(thing, "close") and not inspect.iscoroutinefunction(thing.close):
+        if hasattr(thing, "close") and not inspect.iscoroutinefunction(thing.close):
             self._open.append(thing)
 
+    def _unlocked(self, make: Callable[[], Any]) -> Any:
+        try:
+            return make()
+        except Exception:
+            if not (left := [thing for each in self._dropped if (thing := each()) is not None]):
+                raise
+        self.closes, self._dropped = True, []
+        for thing in left:
+            thing.close()
+        return make()
+
     def stop(self) -> None:
+        self._dropped = [] if self._open else self._dropped
         while self._open:
             with suppress(Exception):  # a host only reports it
-                self._open.pop().close()
+                if self.closes:
+                    self._open.pop().close()
+                else:
+                    self._dropped.append(weakref.ref(self._open.pop()))
 
     def crash(self, prepare: Callable[[], Callable[[], object]], lines: int | None = None) -> bool:
         """Run what `prepare` returns in a process that dies after so many different lines, or at the end.
@@ -91,11 +112,6 @@ class Application:
 
 def _die() -> None:
     os.kill(os.getpid(), signal.SIGKILL)
-
-
-def _opens_path(make: object) -> bool:
-    arguments = (*make.args, *make.keywords.values()) if isinstance(make, partial) else ()
-    return bool(arguments) and all(isinstance(each, (str, os.PathLike)) for each in arguments)
 
 
 class WithoutIds:

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
 from typing import Final
 
 from multiraft.interfaces import StateMachine
 from multiraft.testing.starts import Lines
+from multiraft.types import Entry
 
 LOCKED_S: Final = 0.05
 """A `sync` that takes longer may be waiting for `apply`, which then continues."""
 
 
-def check_threads(machine: StateMachine, apply: Callable[[], object]) -> None:
+def check_threads(machine: StateMachine, entries: list[Entry]) -> None:
     """The machine is empty, and is left so."""
     if machine.blocking:
         check, rule = _in_worker, "A host makes a blocking machine in one thread, and calls it in another"
@@ -26,7 +28,7 @@ def check_threads(machine: StateMachine, apply: Callable[[], object]) -> None:
         return
     try:
         with ThreadPoolExecutor(1) as worker:
-            check(machine, apply, worker)
+            check(machine, partial(machine.apply, entries), worker)
             worker.submit(machine.discard).result()
     except Exception as error:
         raise AssertionError(f"{type(error).__name__}: {error}\n{rule}") from error

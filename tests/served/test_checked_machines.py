@@ -1,29 +1,36 @@
 """`check_machine` uses locks and threads as a host does."""
 
 import fcntl
+import os
 import sqlite3
 import threading
-from functools import partial
+from contextlib import ExitStack, closing
+from functools import cache, partial
 
 import pytest
 
 from docs.examples.ordered import Range, Store
 from multiraft import HostConfig, sync
 from multiraft.cluster import ClusterConfig
+from multiraft.sqlite import SqliteMachine
 from multiraft.testing import check_machine
 
+OPEN = set()
 PROPOSALS = [(b"%d" % (n % 3), b"x") for n in range(10)]
 
 
 class Locking(Store):
     def __init__(self, data_dir):
-        self.lock, self.cycle = (data_dir / "locked").open("w"), self
-        fcntl.flock(self.lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with (data_dir / "locked").open("w") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self.lock = os.dup(file.fileno())
+        OPEN.add(self)
         super().__init__(data_dir)
 
     def close(self):
         super().close()
-        self.lock.close()
+        os.close(self.lock)
+        OPEN.remove(self)
 
 
 class OneThread(Store):
@@ -44,6 +51,25 @@ class CommitsInClose(Store):
     def close(self):
         self.db.commit()
         super().close()
+
+
+class Unrepeatable(SqliteMachine):
+    def write(self, db, entry):
+        db.execute(f"CREATE TABLE t{entry.index} AS SELECT ?", [os.urandom(8)])
+
+
+def test_a_difference_that_no_result_shows_is_found():
+    with pytest.raises(AssertionError, match="canonical_state"):
+        check_machine(Unrepeatable, PROPOSALS, seeds=1)
+
+
+def test_a_store_that_is_kept_for_all_starts_passes():
+    class Kept(Store):
+        def connect(self):
+            return stack.enter_context(closing(super().connect()))
+
+    with ExitStack() as stack:
+        check_machine(cache(Kept), PROPOSALS, seeds=0)
 
 
 def test_a_store_is_closed_before_it_is_opened_again(tmp_path):

@@ -5,11 +5,13 @@ import os
 import resource
 import subprocess
 import sys
+from threading import Barrier
 
 import pytest
 
 from docs.examples.tenants import MIGRATIONS, Tenant, migrate
-from multiraft import Abort, sync
+from multiraft import Abort, HostConfig, sync
+from multiraft.cluster import ClusterConfig
 from multiraft.testing import check_cluster
 from tests.processes.launcher import serve_hosts
 from tests.served.hosts import command, until, wait_ready
@@ -44,6 +46,16 @@ def test_check_cluster_passes_and_prints_nothing():
     program = "from tests.sqlite.test_cluster import simulate; simulate()"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_a_slow_tenant_delays_no_other(tmp_path):
+    class Waiting(Tenant):
+        def write(self, _db, _entry):
+            return both.wait(60)
+
+    both, host = Barrier(2), HostConfig(data_dir=tmp_path, listen="127.0.0.1:0", drain_s=0)
+    with sync.open_cluster(ClusterConfig(host=host, boundaries=[b"b"]), Waiting) as cluster:
+        assert sorted(cluster.propose_many([(b"a", b""), (b"b", b"")])) == [0, 1]
 
 
 class Odd(Tenant):

@@ -77,7 +77,12 @@ def test_damage_is_no_result_and_does_not_spread(machine, path):
     machine.propose(FILL)
     machine.close()
     path.write_bytes(path.read_bytes()[:-400_000] + b"\xff" * 400_000)
-    for call in (machine.propose, machine.ask, lambda _: [*machine.snapshot()]):
+    for call in (
+        machine.propose,
+        machine.ask,
+        lambda _: machine.propose("SELECT 1"),
+        lambda _: [*machine.snapshot()],
+    ):
         with pytest.raises((sqlite3.DatabaseError, StorageFailed)) as caught:
             call(catching("SELECT * FROM t"))
         assert is_storage_error(caught.value)

@@ -43,6 +43,12 @@ REFUSED = [
     "CREATE TABLE u (v);;" + SERIES + "INSERT INTO u SELECT zeroblob(1e6) FROM s",
     catching(SERIES + "SELECT count() FROM s"),
     lambda db: all(db.execute("SELECT 1") for _ in iter(int, 1)),
+    "WITH c0 AS (SELECT 1)"
+    + "".join(f", c{n + 1} AS (SELECT * FROM c{n})" for n in range(25_000))
+    + " SELECT * FROM c25000",
+    'CREATE INDEX i ON t (id) WHERE v != "a";; ALTER TABLE t ADD a',
+    "PRAGMA defer_foreign_keys = OFF",
+    "CREATE VIEW w AS SELECT 1 AS _rowid_",
     lambda db: db.commit(),
     lambda db: db.close(),
     lambda db: db.total_changes,
@@ -56,6 +62,9 @@ WRONG = [
     "CREATE TABLE u (v REFERENCES t DEFERRABLE INITIALLY DEFERRED);; INSERT INTO u VALUES (99)",
     catching("INSERT OR ROLLBACK INTO t VALUES (1, 1)", "INSERT INTO t VALUES (9, 9)"),
     *(lambda db, value=value: db.execute("SELECT ?", [value]) for value in (2**63, {}, "\ud800")),
+    f"CREATE VIEW w AS {SERIES} SELECT count() FROM s;; INSERT INTO w VALUES (1)",
+    "WITH RECURSIVE p(x) AS (SELECT 'a' UNION ALL SELECT x || '/abc' FROM p) SELECT count() FROM p",
+    lambda db: db.execute("SELECT ?", [memoryview(b"abcd")[::2]]),
     lambda db: db.execute(None),
     lambda db: db.executescript(None),
     lambda db: db.executemany("INSERT INTO t (v) VALUES (?)", 5),
@@ -78,6 +87,13 @@ def test_the_entry_is_undone_and_counts_as_applied(machine, make, number):
         ("SELECT date('2024-02-28', '+1 day') || strftime('now %Y', 0, 'unixepoch')", "2024-02-29now 1970"),
         ("CREATE INDEX i ON t (date(v));; SELECT 'random(); multiraft_'", "random(); multiraft_"),
         ("SELECT sum(value) FROM json_each('[1, 2]')", 3),
+        ("PRAGMA foreign_keys = ON; ALTER TABLE t ADD j TEXT AS (json(v));; SELECT v FROM t", "a"),
+        ("SELECT p.name FROM sqlite_master m, pragma_table_info(m.name) p ORDER BY 1 DESC LIMIT 1", "v"),
+        (
+            "CREATE VIEW w AS SELECT * FROM t; /* ; ' */ CREATE TRIGGER r INSTEAD OF UPDATE ON w BEGIN "
+            "DELETE FROM t; END; UPDATE w SET v = 1;; SELECT count() FROM t",
+            0,
+        ),
         ("PRAGMA user_version = 7;; PRAGMA user_version", 7),
         ("ALTER TABLE t ADD w DEFAULT ';' CHECK (w != ''); ALTER TABLE t RENAME TO u;; SELECT w FROM u", ";"),
         ("ALTER TABLE t ADD w; ALTER TABLE t DROP w;; SELECT count() FROM pragma_table_info('t')", 2),
