@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-import textwrap
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -322,46 +321,27 @@ def about(question: str, figure: str, **row: object) -> str:
 
 
 def speed() -> str:
-    """The headline figures. A sentence whose rows are not recorded is left out."""
-
-    def engine(mode: str) -> list[str]:
-        sizes = ((48, 1024), (10_000, 8192))
-        return [
-            about("scaling", "per_second", mode=mode, groups=groups, outstanding=n) for groups, n in sizes
-        ]
-
-    def database(figure: str) -> list[str]:
-        return [
-            about("postgres", figure, workload=each, callers=64) for each in ("get", "put", "call", "batch")
-        ]
-
-    text = ""
-    with suppress(NotRecorded):
-        text += (
-            "With three hosts sharing two cores, the engine commits about {} small writes per second in 48 "
-            "groups with 1,024 in flight, and {} in 10,000 groups with 8,192 in flight. "
-        ).format(*engine("write"))
-        text += "With callbacks instead of a task per write, it commits {} and {}. ".format(
-            *engine("callback-write")
-        )
-    with suppress(NotRecorded):
-        p50, p99 = (about("rate", figure, rate=2000, on="leader") for figure in ("p50_ms", "p99_ms"))
-        text += f"At a fixed 2,000 writes per second, latency is {p50} ms at p50 and {p99} ms at p99. "
-    with suppress(NotRecorded):
-        text += (
-            "Through `connect` to one host, with 64 calls in flight, a client gets about {} reads, {} puts, "
-            "{} function calls or {} two-range transfers per second: {}, {}, {} and {} times the rates of "
-            "replicated PostgreSQL."
-        ).format(*database("one_per_second"), *database("one_ratio"))
-    return text
+    """The headline figures. What is not recorded is left out."""
+    rows = []
+    for groups, in_flight in ((48, 1024), (10_000, 8192)):
+        with suppress(NotRecorded):
+            rate = about("scaling", "per_second", mode="write", groups=groups, outstanding=in_flight)
+            rows.append([f"Engine: small writes in {groups:,} groups", rate, ""])
+    for workload, name in (("put", "puts"), ("batch", "transfers between two ranges")):
+        with suppress(NotRecorded):
+            rate, ratio = (
+                about("postgres", each, workload=workload, callers=64)
+                for each in ("one_per_second", "one_ratio")
+            )
+            rows.append([f"Database: {name} from one client", rate, f"{ratio} times its rate"])
+    return table(["Workload", "Per second", "Against replicated PostgreSQL"], rows)
 
 
 def with_speed(text: str) -> str:
     """The front page with its headline figures filled from what was recorded."""
-    begin = "- **Speed.** <!-- make plots writes these figures -->\n"
+    begin = "<!-- make plots writes these figures -->\n"
     place = text.index(begin) + len(begin)
-    body = textwrap.indent(textwrap.fill(speed(), 116, break_on_hyphens=False), "  ")
-    return f"{text[:place]}{body} {text[text.index('<!-- end -->', place) :]}"
+    return f"{text[:place]}{speed()}\n\n{text[text.index('<!-- end -->', place) :]}"
 
 
 PAGES: dict[Path, Callable[[str], str]] = {README: with_tables, ROOT / "README.md": with_speed}

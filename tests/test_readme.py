@@ -20,17 +20,20 @@ PORTS = ("7001", "7002", "7003", "7004", "8001", "8002", "8003", "8004")
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("page", "outputs"),
-    [(README, ("[70, 30]", "[40, 60]")), (README.parent / "docs" / "api.md", ("5 5", "10 10"))],
-    ids=["readme", "api"],
+    ("page", "number", "outputs"),
+    [
+        (README, 0, ("5", "10")),
+        (README, 1, ("[70, 30]", "[40, 60]")),
+        (README.parent / "docs" / "api.md", 0, ("5 5", "10 10")),
+    ],
+    ids=["engine", "database", "api"],
 )
 def test_the_example_runs_and_goes_on_from_its_log(
-    tmp_path: Path, page: Path, outputs: tuple[str, str]
+    tmp_path: Path, page: Path, number: int, outputs: tuple[str, str]
 ) -> None:
-    found = re.search(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
-    assert found is not None
+    found = re.findall(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     (port,) = free_ports(1)
-    program = found[1]
+    program = found[number]
     assert "127.0.0.1:7001" in program
     script = tmp_path / "example.py"
     script.write_text(program.replace("127.0.0.1:7001", f"127.0.0.1:{port}"), encoding="utf-8")

@@ -23,7 +23,7 @@ BLOCK = re.compile(
     r"^```(\w+)(?: title=\"([^\"]+)\")?\n(.*?)^```$|^<!-- (Ctrl-C): ([^>]+) -->$", re.MULTILINE | re.DOTALL
 )
 """The comments stand where the text has its readers press it."""
-UP = "Running on"
+UP = " serving "
 """What a host says when it is up; the page tells its readers to wait for it."""
 PATIENCE_S = 60.0
 
@@ -112,7 +112,7 @@ class Reader:
             )
             if done.returncode == 0 and (answer is None or fits(done.stdout, self.here(answer))):
                 return
-            assert "POST" not in commands, done
+            assert " +" not in commands, done
             assert time.monotonic() < until, done
             time.sleep(0.5)
 

@@ -28,7 +28,7 @@ STDERR = 2
 
 SECTIONS = {
     "Run": {
-        "serve": ("multiraft.cli.serve:command", "Run a host of the key-value store."),
+        "serve": ("multiraft.cli.serve:command", "Run a host of the store, or of your own state machines."),
         "config": ("multiraft.cli.config:command", "Create and check configuration files."),
         "demo": ("multiraft.cli.demo.demo:command", "Run a local cluster through failures."),
         "bench": ("multiraft.cli.lab.bench:command", "Measure throughput, latency, CPU and memory."),
@@ -44,7 +44,7 @@ SECTIONS = {
         "scan": ("multiraft.cli.data:scan", "List keys and values in order."),
     },
     "Monitor": {
-        "status": ("multiraft.cli.status:status", "Report the health of a host."),
+        "status": ("multiraft.cli.status:status", "Report the health of the whole cluster."),
         "top": ("multiraft.cli.top:command", "Show load and the busiest ranges or keys, live."),
         "groups": ("multiraft.cli.status:groups", "List a host's groups and their key ranges."),
         "group": ("multiraft.cli.status:group", "Show one group in detail."),
@@ -55,7 +55,7 @@ SECTIONS = {
             "multiraft.cli.cluster_commands:command",
             "Bootstrap, configure, drain and remove hosts.",
         ),
-        "host": ("multiraft.cli.host:command", "List, replace or readdress hosts."),
+        "host": ("multiraft.cli.host:command", "List, drain, replace or readdress hosts."),
         "split": ("multiraft.cli.manage:split", "Split a range in two."),
         "merge": ("multiraft.cli.manage:merge", "Merge two adjacent ranges."),
         "transfer": ("multiraft.cli.manage:transfer", "Transfer a group's leadership."),

@@ -134,10 +134,10 @@ def test_make_figures_records_exactly_the_tables() -> None:
 
 
 def test_the_headline_has_only_what_was_recorded(bench: Bench) -> None:
-    bench.question = "rate"
-    for on, p50 in (("follower", 5), ("leader", 1.98)):
-        bench.keep({"rate": 2000, "on": on}, {"p50_ms": Figure.of([p50]), "p99_ms": Figure.of([12.3])})
-    assert speed().strip() == "At a fixed 2,000 writes per second, latency is 2.0 ms at p50 and 12 ms at p99."
+    bench.question = "scaling"
+    for mode, rate in (("callback-write", 5), ("write", 12_345)):
+        bench.keep({"mode": mode, "groups": 48, "outstanding": 1024}, {"per_second": Figure.of([rate])})
+    assert speed().splitlines()[2:] == ["| Engine: small writes in 48 groups | 12,000 |  |"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(measure.ROOT)))
