@@ -1,4 +1,7 @@
-"""One contract for the database under trio, asyncio and threads, embedded and over both protocols."""
+"""One contract for the database under trio, asyncio and threads, embedded and over both protocols.
+
+Every write checks its `watch` and applies once with an idempotency key. Add a new one to `writes`.
+"""
 
 from contextlib import ExitStack, suppress
 from datetime import UTC, date, datetime

@@ -1,4 +1,21 @@
-"""One run: clients, faults and range changes at the same time, and then the checks."""
+"""One run: clients, faults and range changes at the same time, and then the checks.
+
+A run fails, and keeps its data and logs, unless:
+
+- reads, snapshots and writes of append-only lists have no dependency cycle, real-time order included
+  (`--stale-reads` plants one), also where only a watch or a lock protects the list, and fencing tokens
+  rise;
+- a client that has keys to itself gets the answers of a dictionary, and a repeated keyed write changes
+  nothing;
+- once a caller has learned that a range is dropped, it answers nobody;
+- counters match their acknowledged increments, also when these are repeated with an idempotency key;
+- every audit of a bank finds its total;
+- every full or incremental backup restores to that total, and to lists of one moment during the backup;
+- the change feed has each change once and in order, and replaying it gives the final state;
+- while a fault affects one host, no other host raises `OutcomeUnknown`, and none does for a cut link.
+  With `--tenants` that holds only for proposals with an idempotency key;
+- no host crashes, and in the end every range has three replicas and no lock.
+"""
 
 import signal
 import time

@@ -1,4 +1,8 @@
-"""The entry codec, and what a replica does with entries that it cannot apply."""
+"""The entry codec, and what a replica does with entries that it cannot apply.
+
+Recorded logs replay to the results and state of their release. For a new format, record a new log and
+keep the old one.
+"""
 
 import lzma
 import struct

@@ -1,6 +1,8 @@
 """Each error, before and after each log entry of each kind of write, on a simulated host.
 
 A result means "applied once", `OutcomeUnknown` "at most once", and any other error "not applied".
+
+To extend it, add to `WRITES` or `FAULTS`.
 """
 
 from itertools import count, product

@@ -1,4 +1,7 @@
-"""Every kind of read has the same guarantees. On simulated hosts."""
+"""Every kind of read has the same guarantees. On simulated hosts.
+
+It sees acknowledged writes, and no expired item returns. Add a new read to `READS`.
+"""
 
 from functools import partial
 from itertools import combinations_with_replacement

@@ -1,4 +1,7 @@
-"""Every form of EXEC checks its watches, and no blocking command loses an element. On simulated hosts."""
+"""Every form of EXEC checks its watches, and no blocking command loses an element. On simulated hosts.
+
+To extend it, add to `BODIES`, `WATCHES` or `POPS`.
+"""
 
 from functools import partial
 

@@ -1,4 +1,7 @@
-"""A replica that is restarted, restored, split and merged at any point answers like one left alone."""
+"""A replica that is restarted, restored, split and merged at any point answers like one left alone.
+
+Draw a new entry in `random_log.py`, and show new state in `replay.py`.
+"""
 
 from contextlib import closing
 from itertools import combinations, compress, count, product, starmap

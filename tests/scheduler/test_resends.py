@@ -1,4 +1,7 @@
-"""A leader gets random forwarded runs, copies of them and of their ends, while it refuses some."""
+"""A leader gets random forwarded runs, copies of them and of their ends, while it refuses some.
+
+Each proposal applies once or stays refused. Add any new reason for a refusal here.
+"""
 
 from random import Random
 
