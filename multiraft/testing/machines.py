@@ -15,6 +15,7 @@ Further runs split and merge the machine, and restore and discard a group next t
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import pickle
 import random
@@ -37,6 +38,7 @@ import cbor2
 
 from multiraft import counts
 from multiraft.database_errors import ABORTED
+from multiraft.groups.contract import LAZY
 from multiraft.host.factory import AnyFactory, takes_data_dir, with_data_dir
 from multiraft.interfaces import Machines, StateMachine
 from multiraft.size_hooks import measured
@@ -156,6 +158,8 @@ def _check(
         if make.closes:
             _check_without_close(one, expected)
         check_threads(one(), expected.entries[:BATCH_MAX])
+    if inspect.isgeneratorfunction(one().snapshot):
+        raise AssertionError(LAZY)
     if make.has_hung:
         _warn("the machine hangs in a forked process, so some crashes were only restarts", stacklevel=3)
     if all(type(result) is dict and ABORTED in result for result in expected.results):

@@ -43,6 +43,11 @@ class NotBlocking(Store):
         return type("Inline", (Range,), {"blocking": False})(self, group)
 
 
+class Yielding(Store):
+    def __call__(self, group):
+        return type("Lazy", (Range,), {"snapshot": lambda own: (yield from Range.snapshot(own))})(self, group)
+
+
 class CommitsInClose(Store):
     def __call__(self, group):
         self.db.execute("SAVEPOINT until_close")
@@ -82,6 +87,7 @@ def test_a_store_is_closed_before_it_is_opened_again(tmp_path):
     ("store", "problem"),
     [
         (OneThread, "in another"),
+        (Yielding, "`yield`"),
         (NotBlocking, "sync in another thread"),
         (CommitsInClose, "sync and a crash"),
     ],
