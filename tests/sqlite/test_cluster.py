@@ -58,6 +58,11 @@ def test_a_slow_tenant_delays_no_other(tmp_path):
         assert sorted(cluster.propose_many([(b"a", b""), (b"b", b"")])) == [0, 1]
 
 
+def test_a_load_test_of_nothing_but_aborts_fails():
+    options = ("--hosts=1", "--groups=1", "--inflight=1", "--warmup=0", "--seconds=1")
+    assert "must be JSON" in command("bench", "--machines=docs.examples.tenants:Tenant", *options, status=1)
+
+
 class Odd(Tenant):
     library_version = "SQLite 9.9"
 

@@ -14,6 +14,7 @@ from typing import Any
 from multiraft.cli.lab.bench_host import Worker, counters, main
 from multiraft.cli.lab.loads import Load
 from multiraft.cluster.machine.machines import guarded, machines_of, pack
+from multiraft.database_errors import Abort, unless_aborted
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.factory import load_factory, opened_factory
@@ -35,6 +36,10 @@ def payload_of(proposal: Callable[[int], object], number: int) -> bytes:
 class _Range:
     """Stands for a group in a `Load`, and proposes the application's data."""
 
+    # Of all ranges of this process.
+    has_applied = False
+    abort: Abort | None = None
+
     def __init__(
         self, group: Group, numbers: Iterator[int], proposal: Callable[[int], object] | None
     ) -> None:
@@ -47,7 +52,10 @@ class _Range:
 
     async def propose(self, data: bytes) -> None:
         try:
-            await self._group.propose(self._next(data))
+            unless_aborted(await self._group.propose(self._next(data)))
+            _Range.has_applied = True
+        except Abort as abort:
+            _Range.abort = abort
         except Exception as error:
             raise _reported(error) from None
 
@@ -59,7 +67,11 @@ class _Range:
 
 
 def _reported(error: Exception) -> MultiraftError:
-    return error if isinstance(error, MultiraftError) else MultiraftError(f"check_proposal raised {error!r}")
+    return (
+        error
+        if isinstance(error, MultiraftError)
+        else MultiraftError(f"check_proposal raised {error!r}. Give other data with --proposal")
+    )
 
 
 class MachineWorker(Worker):
@@ -79,6 +91,8 @@ class MachineWorker(Worker):
     async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
         for group in self._host.groups.values():
             group.check_running()
+        if _Range.abort is not None and not _Range.has_applied:
+            raise MultiraftError(f"every proposal aborts: {_Range.abort}. Give others with --proposal")
         return await super().stop(request)
 
     async def writes_of(self, group: Group) -> object:
