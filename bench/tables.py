@@ -54,18 +54,22 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join("| " + " | ".join(row) + " |" for row in lines)
 
 
-def taken(lines: Sequence[Line]) -> str:
-    """When, where and how often."""
-    last = max(lines, key=lambda line: line["at"])
-    machine = last["machine"]
-    runs = sorted({line["runs"] for line in lines})
-    commits = ", ".join(dict.fromkeys(line["revision"] for line in lines))
+def hardware(line: Line) -> str:
+    machine = line["machine"]
     python = machine["python"]
     if "(" not in python:  # recorded before there was a compiled build
         python += " (pure Python)"
+    return f"{machine['cpu']}, {machine['cores']} cores, {python}, Linux {machine['kernel']}"
+
+
+def taken(lines: Sequence[Line], usual: str) -> str:
+    """When and how often, and where unless it was on the `usual` hardware."""
+    last = max(lines, key=lambda line: line["at"])
+    runs = sorted({line["runs"] for line in lines})
+    commits = ", ".join(dict.fromkeys(line["revision"] for line in lines))
+    where = "" if hardware(last) == usual else f"{hardware(last)}, "
     return (
-        f"{last['at'][:10]}, commit {commits}; {machine['cpu']}, {machine['cores']} cores, "
-        f"{python}, Linux {machine['kernel']}, fdatasync {machine['fdatasync_us_p50']} µs; "
+        f"{last['at'][:10]}, commit {commits}; {where}fdatasync {last['machine']['fdatasync_us_p50']} µs; "
         f"runs per row: {' or '.join(map(str, runs))}."
     )
 
@@ -294,6 +298,7 @@ def prune_results() -> None:
 
 def with_tables(text: str) -> str:
     """The page with every `<!-- figures of X -->` … `<!-- end -->` filled from what was recorded."""
+    usual = ""
     for question, make in TABLES.items():
         begin, end = f"<!-- figures of {question} -->", "<!-- end -->"
         place = text.find(begin)
@@ -301,7 +306,9 @@ def with_tables(text: str) -> str:
             raise ValueError(f"{README} has no {begin}")
         until = text.index(end, place)
         lines = newest(question)
-        body = f"{make(lines)}\n\n{taken(lines)}" if lines else "Nothing was recorded yet."
+        body = f"{make(lines)}\n\n{taken(lines, usual)}" if lines else "Nothing was recorded yet."
+        if lines and not usual:
+            usual = hardware(max(lines, key=lambda line: line["at"]))
         text = f"{text[:place]}{begin}\n{body}\n{text[until:]}"
     return text
 

@@ -1,4 +1,10 @@
-# Durable, sharded counters. POST /NAME/AMOUNT adds to one and returns its total. See docs/ranges.md.
+# Durable, sharded counters. POST /NAME/AMOUNT adds to one and returns its total.
+# Its arguments are a data directory, its port, the Raft address, the admin address and the hosts to join:
+#
+#   python counters.py data/a 9001 127.0.0.1:7001 127.0.0.1:8001 &
+#   python counters.py data/b 9002 127.0.0.1:7002 127.0.0.1:8002 127.0.0.1:7001 &
+#   python counters.py data/c 9003 127.0.0.1:7003 127.0.0.1:8003 127.0.0.1:7001 &
+#   curl -X POST '127.0.0.1:9002/visits/5?id=first'  # a repeat with that id adds nothing
 import sys
 
 import trio

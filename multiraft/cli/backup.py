@@ -82,9 +82,9 @@ def backup(
     Run it on any machine, with any host. For a store or database, the backup is the state of one moment. For
     a cluster of your own state machines, each range is saved as of some moment during the command.
 
-    Groups outside a cluster, and clusters with hosts of an earlier release, are saved as with --per-group:
-    run the command on each host's machine in turn, with the same FOLDER. The exit status is 3 while groups of
-    other hosts are missing, or may be.
+    Groups outside a cluster, a store with a host of 0.1, and your own machines with a host before 0.4 are
+    saved as with --per-group: run the command on each host's machine in turn, with the same FOLDER. The exit
+    status is 3 while groups of other hosts are missing, or may be.
 
     \b
       multiraft backup /backup/monday --host 10.0.0.1:8001

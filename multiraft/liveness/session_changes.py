@@ -4,7 +4,7 @@ Two hosts may share a hundred thousand groups. When their session ends nothing o
 moment (`Session.over`), but to wake each of its groups takes a second, and to look after all of them that
 then are awake, every tick, takes longer than a tick: beats would come too late, and end the next session,
 and so on. So they are told in turn: no more than `TURNS_TICK_MAX` of them in a tick, in pieces between
-which a pass looks at the clock. docs/liveness.md ("In turn") has the argument why that may be late.
+which a pass looks at the clock. docs/liveness.md ("Waking many groups") says why that may be late.
 """
 
 from __future__ import annotations

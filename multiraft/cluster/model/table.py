@@ -491,7 +491,7 @@ class Table:
         if not self.allocation.occupy(keys):
             rival = next((row.key_range for row in self.in_order() if row.key_range.meets(keys)), None)
             named = "another" if rival is None else f"the one from {rival.start!r} to {rival.end!r}"
-            hint = "" if self.allocation else '; this cluster was not created with ranges="explicit"'
+            hint = "" if self.allocation else '; create the cluster with --groups 0 or ranges="explicit"'
             raise Refusal(f"the range overlaps {named}{hint}")
         self.allocation.created.add(id_)
         self._put(GroupRow(id_, keys, (0, 0), tuple(sorted(members, key=lambda each: each.id)), tuple(hosts)))
