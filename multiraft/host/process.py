@@ -32,8 +32,10 @@ from multiraft.runtime.frozen import count_unfrozen, tracking, unfreeze_owned
 from multiraft.runtime.system import resident_bytes
 
 SWITCH_INTERVAL_S: Final = 0.0005
-GC_THRESHOLDS: Final = (50_000, 10, 20)
-"""Where Python collects by itself, if a pass or the program makes so many objects before `Young` looks."""
+GC_THRESHOLDS: Final = (50_021, 10, 20)
+"""Where Python collects by itself, if a pass or the program makes so many objects before `Young` looks.
+
+The odd number tells this setting from one that the program makes."""
 
 YOUNG_OBJECTS: Final = 20_000
 """Objects made and not freed after which the young ones are looked through."""
@@ -63,7 +65,7 @@ GROWTH: Final = 0.25
 FRUITFUL_PART: Final = 0.05
 """After a full collection that frees less of the heap, the interval doubles."""
 LONG_PAUSE_S: Final = 0.3
-"""A longer collection delays heartbeats, so time alone does not justify it."""
+"""A longer collection delays heartbeats, so without growth it waits for hours: more, the longer it is."""
 BLOCK_S: Final = 1.5e-7
 """The cost of a full collection for each memory block, until it is measured."""
 GROUP_BLOCKS: Final = 60
@@ -107,7 +109,7 @@ def tuned() -> Iterator[None]:
 def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float, factor: float) -> bool:
     """Decide from the time and the heap's relative growth since the last one, and from what it will cost."""
     if cost_s > LONG_PAUSE_S and growth < GROWTH:
-        return False
+        factor = FACTOR_MAX * cost_s / LONG_PAUSE_S
     return elapsed_s * max(1.0, growth / GROWTH) ** 2 >= factor * cost_s
 
 

@@ -143,6 +143,8 @@ def test_nothing_is_collected_where_the_program_switched_that_off() -> None:
         (60, 0.05, 0, True),
         (5, 0.05, 1, True),
         (9999, 1, 0.1, False),
+        (86_400, 1, 0, True),
+        (86_400, 3, 0, False),
         (60, 1, 1, True),
     ],
 )
@@ -214,8 +216,8 @@ def test_full_collections_become_rare_until_one_finds_garbage(host):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sign", ["blocks", "resident", "groups"])
-def test_a_large_heap_is_collected_only_on_a_sign_of_garbage(host, sign):
+@pytest.mark.parametrize("sign", ["blocks", "resident", "groups", "now"])
+def test_a_large_heap_is_collected_only_on_a_sign_of_garbage_or_after_hours(host, sign):
     host.blocks *= 10
     freed = weakref.ref(cycle := Node())
     host.run()
@@ -224,7 +226,10 @@ def test_a_large_heap_is_collected_only_on_a_sign_of_garbage(host, sign):
     host.blocks += 50_000 * process.GROUP_BLOCKS
     host.run(1200)
     assert not host.full_at
-    setattr(host, sign, host.groups.clear() if sign == "groups" else 3 * getattr(host, sign))
+    if sign == "now":
+        host.now += 86_400
+    else:
+        setattr(host, sign, host.groups.clear() if sign == "groups" else 3 * getattr(host, sign))
     host.run()
     assert freed() is None
 
@@ -277,13 +282,14 @@ def test_growing_buffers_bring_a_full_collection_forward(host):
     assert host.full_at
 
 
-def test_thresholds_that_the_program_sets_meanwhile_stay():
+@pytest.mark.parametrize("threshold", [1234, 50_000])
+def test_thresholds_that_the_program_sets_meanwhile_stay(threshold):
     before = gc.get_threshold()
     with tuned():
-        gc.set_threshold(1234)
+        gc.set_threshold(threshold)
     chosen = gc.get_threshold()[0]
     gc.set_threshold(*before)
-    assert chosen == 1234
+    assert chosen == threshold
 
 
 class Slotted:
