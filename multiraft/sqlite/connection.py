@@ -34,9 +34,9 @@ READ_S: Final = 10.0
 
 WRONG_SQL: Final = (
     *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG),
-    *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_LOCKED),
+    *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT),
 )
-"""Every replica gets these errors. LOCKED comes from dropping a table while the same call reads it."""
+"""Every replica gets these errors. LOCKED and ABORT come from a DROP or pragma while the same call reads."""
 
 
 REDEFINED_INDEX: Final = """
@@ -58,6 +58,7 @@ class _Statement:
     refusal: str | None = None
     """SQLite replaces the error of a callback with a text of its own."""
     actions: set[int] = attrs.Factory(set)
+    may_concatenate: bool = False
     altered: str = ""
     written: set[str] = attrs.Factory(set)
     began_s: float = attrs.Factory(time.thread_time)
@@ -73,6 +74,9 @@ class Call:
     began_s: float = attrs.Factory(time.thread_time)
     statement: _Statement = attrs.Factory(_Statement)
     cursors: WeakSet[sqlite3.Cursor] = attrs.Factory(WeakSet)
+    is_interleaved: bool = False
+    """It has fetched from a statement after starting a later one."""
+    has_row_factory: bool = False
     failure: Exception | None = None
     """Ends the call even if the application catches it: an `Abort`, or a failure of this replica."""
 
@@ -98,7 +102,8 @@ class Connection(sqlite3.Connection):
         super().set_progress_handler(self._tick, TICK_STEPS)
         # The authorizer sees neither a column's DEFAULT nor the arguments of a function.
         for name, reason in rules.REFUSED_FUNCTIONS.items():
-            super().create_function(name, -1, partial(self._refuse, reason))
+            for count in rules.ARGUMENTS[name]:
+                super().create_function(name, count, partial(self._refuse, reason))
         for name, count in rules.TIME_FUNCTIONS.items():
             super().create_function(name, count, partial(self._time, name), deterministic=True)
 
@@ -200,6 +205,7 @@ class Connection(sqlite3.Connection):
             return sqlite3.SQLITE_OK if source is None else sqlite3.SQLITE_DENY
         statement, names = call.statement, ((first or "").lower(), (second or "").lower())
         statement.actions.add(action)
+        statement.may_concatenate |= rules.may_concatenate(statement.sql, action, names[1], source)
         refusal = rules.action_refusal(statement.sql, action, *names, schema)
         if action == sqlite3.SQLITE_PRAGMA:
             # ADD COLUMN tests its constraints with quick_check.
@@ -224,7 +230,7 @@ class Connection(sqlite3.Connection):
         if (
             not call.is_read
             and sqlite3.SQLITE_RECURSIVE in call.statement.actions
-            and "||" in call.statement.sql
+            and call.statement.may_concatenate
         ):
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, PATH_BYTES)
         if call.is_read and time.thread_time() > call.began_s + READ_S:
@@ -282,10 +288,12 @@ for _name in (
 
 class Cursor(sqlite3.Cursor):
     connection: Connection
+    _statement: _Statement | None = None
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         self.connection._start(super().execute, sql, parameters)
         call, columns = self.connection._current(), [each[0] for each in (self.description or ())[:3]]
+        self._statement = call.statement
         if columns == ["addr", "opcode", "p1"] and not call.is_read:  # the authorizer is not asked
             call.fail(Abort("EXPLAIN differs between replicas: use it in a query instead"))
         return self
@@ -301,12 +309,14 @@ class Cursor(sqlite3.Cursor):
         return self
 
     def __next__(self) -> Any:
+        call = self.connection._current()
+        call.is_interleaved |= self._statement is not call.statement
+        call.has_row_factory |= self.row_factory is not None
         factory, self.row_factory = self.row_factory, None
         try:
             row = self.connection._step(super().__next__)
         finally:
             self.row_factory = factory
-        call = self.connection._current()
         call.bytes_left -= OBJECT_BYTES * (1 + len(row))
         call.bytes_left -= sum(len(each) for each in row if isinstance(each, (str, bytes)))
         if call.bytes_left < 0:

@@ -20,13 +20,14 @@ from multiraft.sqlite.connection import WRONG_SQL, Connection, code_of
 FORMAT: Final = 1
 APPLICATION_ID: Final = int.from_bytes(b"mrft")
 PAGE_BYTES: Final = 4096
+CACHE_BYTES: Final = 256 << 10
 CHUNK_BYTES: Final = 1 << 20
 OPEN_MAX: Final = 256
 """Each open database has three descriptors, a cache and its schema."""
 
 # Until `sync`, the Raft log has every entry. Defaults that builds of SQLite differ in are set too.
-OPTIONS: Final = """
-PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON; PRAGMA cache_size = -256;
+OPTIONS: Final = f"""
+PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON; PRAGMA cache_size = -{CACHE_BYTES >> 10};
 PRAGMA wal_autocheckpoint = 256; PRAGMA journal_size_limit = 2097152;
 PRAGMA foreign_keys = ON; PRAGMA recursive_triggers = OFF; PRAGMA trusted_schema = ON;
 """
@@ -57,7 +58,7 @@ class File:
     def applied_index(self) -> int:
         """Read on first use, so that a damaged file still has a machine that can discard it."""
         if self._index is None:
-            with self._lock:
+            with self._lock, _as_damage(self._path):
                 self._remove("-incoming")
                 self._index = (_index_at(self._path) or 0) if os.path.exists(self._path) else 0
         return self._index
@@ -84,7 +85,7 @@ class File:
         if not (expected := self.applied_index):
             system.make_directories(Path(self._path).parent)
         db = Connection(self._path)
-        with ExitStack() as on_error:
+        with ExitStack() as on_error, _as_damage(self._path):
             on_error.callback(db.release)
             db.own_script(OPTIONS)
             if (found := _index_in(db, self._path)) is None and not expected:
@@ -111,6 +112,15 @@ class File:
     def wal_bytes(self) -> int:
         with self._lock:
             return 0 if self._db is None else os.path.getsize(f"{self._path}-wal")
+
+    def is_intact(self) -> bool:
+        """Reads the whole file, and compares its indexes with their tables."""
+
+        def findings(reader: sqlite3.Connection) -> Iterator[bytes]:
+            reader.execute("PRAGMA ignore_check_constraints = ON").close()
+            return (text.encode() for (text,) in reader.execute("PRAGMA integrity_check(1)"))
+
+        return [*self.captured(findings)] == [b"ok"]
 
     def captured(self, read: Callable[[sqlite3.Connection], Iterable[bytes]]) -> Iterator[bytes]:
         """What `read` yields for the database as it is now, however late it is iterated."""
@@ -171,6 +181,17 @@ class File:
             os.unlink(name)
         if found:
             system.sync_directory(os.path.dirname(self._path))
+
+
+@contextmanager
+def _as_damage(path: str) -> Iterator[None]:
+    """In a replica's own file, an unknown header or a missing state row is damage."""
+    try:
+        yield
+    except (ValueError, sqlite3.OperationalError) as error:
+        if code_of(error) in (None, sqlite3.SQLITE_ERROR):
+            raise StorageFailed(f"{path} is damaged: {error}") from None
+        raise
 
 
 def _make_room() -> None:

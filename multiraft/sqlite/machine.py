@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ import cbor2
 from multiraft.database_errors import Abort
 from multiraft.interfaces import StateMachine
 from multiraft.sqlite.connection import Call, Connection, code_of
-from multiraft.sqlite.files import FORMAT, PAGE_BYTES, File
+from multiraft.sqlite.files import CACHE_BYTES, FORMAT, PAGE_BYTES, File
 from multiraft.sqlite.rules import RESERVED
 from multiraft.types import Entry, GroupId
 
@@ -86,15 +87,19 @@ class SqliteMachine(StateMachine):
 
         A second attempt that writes nothing before its commit tells them apart. It is not made if temporary
         files may be what filled the disk, as they would fill the memory too.
+
+        SQLite also reports damage if the row under a running SELECT is deleted. Then the file is intact.
         """
         call = self.__call(is_read=False)
         try:
             return self.__attempt(entry, call, in_memory=False)
         except sqlite3.Error as error:
+            if code_of(error) == sqlite3.SQLITE_CORRUPT and call.is_interleaved and self.__file.is_intact():
+                raise Abort("a row was deleted while a SELECT read it: call fetchall first instead") from None
             if code_of(error) != sqlite3.SQLITE_FULL:
                 raise
             is_quick = time.thread_time() < call.statement.began_s + QUICK_S
-            if not is_quick and self.__file.wal_bytes() < self.max_bytes // 2:
+            if not is_quick and self.__file.wal_bytes() + CACHE_BYTES < self.max_bytes // 2:
                 raise
         try:
             return self.__attempt(entry, self.__call(is_read=False), in_memory=True)
@@ -111,7 +116,7 @@ class SqliteMachine(StateMachine):
             _begin(db, entry, db.own("PRAGMA page_count") + self.max_bytes // PAGE_BYTES)
             try:
                 with db.lent(call):
-                    result = _without_rows(self.write(db, entry))
+                    result = self.write(db, entry)
             except sqlite3.Error as error:
                 if in_memory and code_of(error) == sqlite3.SQLITE_FULL:
                     raise Abort(
@@ -119,27 +124,35 @@ class SqliteMachine(StateMachine):
                         "use several calls, or smaller keys, instead"
                     ) from None
                 raise
+            result = _without_rows(result) if call.has_row_factory else result
             _commit(db, entry, result)
             return result
 
     def query(self, request: Any) -> object:
-        with self.__file.connection() as db:
+        with self.__reading() as db:
             db.own_script("PRAGMA query_only = ON; BEGIN")
             try:
-                with db.lent(self.__call(is_read=True)):
-                    return _without_rows(self.read(db, request))
+                with db.lent(call := self.__call(is_read=True)):
+                    result = self.read(db, request)
             except Abort as abort:
                 return abort.as_result()
-            except sqlite3.DatabaseError as error:
-                if code_of(error) == sqlite3.SQLITE_CORRUPT:
-                    self.__damage = error
-                raise
             finally:
                 db.own("PRAGMA query_only = OFF")
+        return _without_rows(result) if call.has_row_factory else result
 
     def find_receipt(self, receipt_id: bytes, /) -> Any:
-        with self.__file.connection() as db:
+        with self.__reading() as db:
             return db.own("SELECT data FROM multiraft_receipts WHERE id = ?", receipt_id)
+
+    @contextmanager
+    def __reading(self) -> Iterator[Connection]:
+        try:
+            with self.__file.connection() as db:
+                yield db
+        except sqlite3.DatabaseError as error:
+            if code_of(error) == sqlite3.SQLITE_CORRUPT:
+                self.__damage = error
+            raise
 
     def sync(self) -> None:
         self.__file.sync()
@@ -216,6 +229,10 @@ def _quoted(name: str) -> str:
 
 def _without_rows(result: object) -> object:
     """A `Row` cannot be copied. Callers get a list either way."""
-    if type(result) is list and result and isinstance(result[0], sqlite3.Row):
-        return [*map(_without_rows, result)]
-    return tuple(result) if isinstance(result, sqlite3.Row) else result
+    if isinstance(result, sqlite3.Row):
+        return tuple(result)
+    if type(result) is dict:
+        return {key: _without_rows(value) for key, value in result.items()}
+    if type(result) is list or type(result) is tuple:
+        return type(result)(map(_without_rows, result))
+    return result

@@ -32,6 +32,16 @@ REFUSED_FUNCTIONS: Final = {
     }.items()
     for name in names.split()
 }
+ARGUMENTS: Final = {
+    **dict.fromkeys(REFUSED_FUNCTIONS, (0,)),
+    **dict.fromkeys(("randomblob", "sqlite_compileoption_get", "sqlite_compileoption_used"), (1,)),
+    "sqlite_offset": (1,),
+    "load_extension": (1, 2),
+    "fts3_tokenizer": (1, 2),
+}
+"""As in SQLite: a schema that gives a function another number of arguments cannot be opened."""
+TEXT_FUNCTIONS: Final = ("printf", "format", "concat", "replace", "json")
+"""Prefixes of the functions whose result can be longer than their arguments."""
 TIME_FUNCTIONS: Final = {
     **dict.fromkeys(("date", "time", "datetime", "julianday", "unixepoch", "strftime"), -1),
     "timediff": 2,
@@ -72,7 +82,7 @@ def action_refusal(sql: str, action: int, first: str, second: str, schema: str |
     # The authorizer is not told of columns, new names and the targets of foreign keys.
     if action in DEFINES and RESERVED in sql.lower():
         return OWN_TABLES
-    if action in DEFINES and "_rowid_" in sql.lower():
+    if action in DEFINES and re.search(r"\b_rowid_\b", sql.lower()):
         return "the name _rowid_ is reserved: use another one instead"
     return None
 
@@ -100,6 +110,13 @@ def statements(script: str) -> Iterator[str]:
 def is_too_deep(sql: str) -> bool:
     """Older versions of SQLite overflow the stack on a long chain of subqueries."""
     return len(sql) > SELECTS_MAX and _QUOTED_OR_END.sub("", sql).lower().count("select") > SELECTS_MAX
+
+
+def may_concatenate(sql: str, action: int, function: str, source: str | None) -> bool:
+    """Judge a call of the authorizer. The text of a recursion in a view or trigger is unknown, so it may."""
+    if action == sqlite3.SQLITE_RECURSIVE:
+        return "||" in sql or not re.search(rf"(?is)\bwith\b.*{re.escape(source or '')}", sql)
+    return action == sqlite3.SQLITE_FUNCTION and function.startswith(TEXT_FUNCTIONS)
 
 
 def reads_clock(function: str, arguments: Sequence[object]) -> bool:

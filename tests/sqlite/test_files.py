@@ -88,6 +88,39 @@ def test_damage_is_no_result_and_does_not_spread(machine, path):
         assert is_storage_error(caught.value)
 
 
+def test_damage_is_no_result_of_a_loop_that_writes(machine, path):
+    def copy(db):
+        for _ in db.execute("SELECT * FROM t NOT INDEXED"):
+            db.execute("DELETE FROM t WHERE id = -1")
+
+    machine.propose(FILL)
+    machine.close()
+    path.write_bytes(path.read_bytes()[:-400_000] + b"\xff" * 400_000)
+    with pytest.raises(sqlite3.DatabaseError) as caught:
+        machine.propose(copy)
+    assert is_storage_error(caught.value)
+
+
+@pytest.mark.parametrize("at", [47, 68, 4096 + 4], ids=["schema format", "application id", "state row"])
+def test_a_damaged_header_is_a_storage_error(machine, make, path, at):
+    machine.close()
+    data = bytearray(path.read_bytes())
+    data[at] ^= 1
+    path.write_bytes(data)
+    for each in (machine, make()):
+        with pytest.raises(StorageFailed):
+            each.propose("SELECT 1")
+
+
+def test_damage_among_the_receipts_stops_the_next_proposal(machine, path):
+    machine.close()
+    data = path.read_bytes()
+    path.write_bytes(data[: 2 * 4096] + bytes(2 * 4096) + data[4 * 4096 :])
+    for call in (lambda: machine.find_receipt(b"a"), lambda: machine.propose("SELECT 1")):
+        with pytest.raises(sqlite3.DatabaseError, match="malformed"):
+            call()
+
+
 def test_a_deleted_file_is_not_taken_for_an_empty_database(machine, path):
     machine.close()
     path.unlink()

@@ -1,13 +1,25 @@
 """What SQL may do in a `SqliteMachine`."""
 
 import sqlite3
+from contextlib import suppress
+from itertools import product
 
 import pytest
 
 from multiraft import Abort
+from multiraft.sqlite import rules
 from tests.sqlite.machines import SERIES, catching
 
 LARGEST = 2**63 - 1
+PATHS = "WITH RECURSIVE p(x) AS (SELECT 'a' UNION ALL SELECT {} FROM p) SELECT count() FROM p"
+CONCATENATION = PATHS.format("x || '/abc'")
+
+
+def pragma_in_a_loop(db):
+    for _ in db.execute("SELECT id FROM t UNION ALL SELECT id FROM t"):
+        db.execute("PRAGMA defer_foreign_keys = ON")
+
+
 REFUSED = [
     *(f"SELECT {each}" for each in ("random()", "RandomBlob(4)", "CURRENT_TIMESTAMP", "sqlite_version()")),
     *(f"SELECT {each}" for each in ("date()", "time('NOW')", "strftime('%s')", "julianday('n' || 'ow')")),
@@ -63,7 +75,7 @@ WRONG = [
     catching("INSERT OR ROLLBACK INTO t VALUES (1, 1)", "INSERT INTO t VALUES (9, 9)"),
     *(lambda db, value=value: db.execute("SELECT ?", [value]) for value in (2**63, {}, "\ud800")),
     f"CREATE VIEW w AS {SERIES} SELECT count() FROM s;; INSERT INTO w VALUES (1)",
-    "WITH RECURSIVE p(x) AS (SELECT 'a' UNION ALL SELECT x || '/abc' FROM p) SELECT count() FROM p",
+    pragma_in_a_loop,
     lambda db: db.execute("SELECT ?", [memoryview(b"abcd")[::2]]),
     lambda db: db.execute(None),
     lambda db: db.executescript(None),
@@ -94,6 +106,8 @@ def test_the_entry_is_undone_and_counts_as_applied(machine, make, number):
             "DELETE FROM t; END; UPDATE w SET v = 1;; SELECT count() FROM t",
             0,
         ),
+        ("CREATE TABLE u (parent_rowid_hint);; SELECT count() FROM u", 0),
+        (SERIES + "SELECT length(zeroblob(7 * n)) FROM s WHERE n = 10000 LIMIT 1", 70_000),
         ("PRAGMA user_version = 7;; PRAGMA user_version", 7),
         ("ALTER TABLE t ADD w DEFAULT ';' CHECK (w != ''); ALTER TABLE t RENAME TO u;; SELECT w FROM u", ";"),
         ("ALTER TABLE t ADD w; ALTER TABLE t DROP w;; SELECT count() FROM pragma_table_info('t')", 2),
@@ -108,6 +122,68 @@ def test_ordinary_sql_works_and_survives_a_snapshot(machine, make, sql, value):
     assert machine.propose(sql) == [(value,)]
     (other := make(2)).restore(machine.snapshot())
     assert other.state() == machine.state()
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        CONCATENATION,
+        PATHS.format("printf('%s/abc', x)"),
+        f"CREATE VIEW p AS {CONCATENATION};; SELECT * FROM p",
+        f"CREATE VIEW w AS {CONCATENATION.replace('p', 'path')};; WITH x AS (SELECT 1) SELECT * FROM w, x",
+        f"CREATE TRIGGER r AFTER DELETE ON t BEGIN {CONCATENATION}; END;; DELETE FROM t",
+    ],
+)
+def test_an_endless_path_ends_before_its_steps_are_used_up(machine, sql):
+    machine.max_steps *= 2
+    with pytest.raises(Abort, match="too big"):
+        machine.propose(sql)
+
+
+@pytest.mark.parametrize("name", [*rules.REFUSED_FUNCTIONS, *rules.TIME_FUNCTIONS])
+def test_no_replaced_function_makes_a_schema_that_sqlite_cannot_open(machine, make, name):
+    for count, form in product(range(4), ("CHECK ({})", "DEFAULT ({})", "AS ({})")):
+        call = f'"{name}"({", ".join("1" * count)})'
+        with suppress(Abort):
+            machine.propose(f"CREATE TABLE u (a, b {form.format(call)})")
+            assert make().applied_index == machine.applied_index
+            machine.propose("DROP TABLE u")
+    assert machine.state()
+
+
+def test_deleting_the_row_under_a_join_is_not_taken_for_damage(machine):
+    def delete(db):
+        for _ in db.execute(
+            "SELECT coalesce(l.price, o.price) FROM o LEFT JOIN l ON l.o = o.id WHERE done = 1"
+        ):
+            db.execute("DELETE FROM o WHERE id = 1")
+
+    machine.propose(
+        "CREATE TABLE o (id INTEGER PRIMARY KEY, done, price); CREATE INDEX i ON o (done);"
+        "CREATE TABLE l (o INTEGER, price); CREATE INDEX j ON l (o);"
+        "INSERT INTO o VALUES (1, 1, 9), (2, 1, 9);; INSERT INTO l VALUES (1, 5), (1, 6), (1, NULL)"
+    )
+    try:
+        machine.propose(delete)
+        left = 1  # a version of SQLite that does not mind
+    except Abort:
+        left = 2
+    assert machine.propose("SELECT count() FROM o") == [(left,)]
+
+
+def test_a_slow_call_that_exceeds_a_small_max_bytes_aborts(machine, monkeypatch):
+    monkeypatch.setattr("multiraft.sqlite.machine.QUICK_S", 0)
+    machine.max_bytes = 128 << 10
+    with pytest.raises(Abort, match="max_bytes"):
+        machine.propose("CREATE TABLE u (v);;" + SERIES + "INSERT INTO u SELECT zeroblob(1000) FROM s")
+
+
+def test_rows_in_any_result_become_tuples(machine):
+    def rows(db):
+        db.row_factory = sqlite3.Row
+        return "ok", {"rows": db.execute("SELECT * FROM t").fetchall()}
+
+    assert machine.propose(rows) == machine.ask(rows) == ("ok", {"rows": [(1, "a")]})
 
 
 def test_a_violated_constraint_can_be_caught(machine):
