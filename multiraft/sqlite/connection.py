@@ -38,6 +38,9 @@ WRONG_SQL: Final = (
 )
 """Every replica gets these errors. LOCKED and ABORT come from a DROP or pragma while the same call reads."""
 
+WITH_DEFINITIONS: Final = """
+SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type IN ('view', 'trigger') AND instr(lower(sql), 'with')"""
+"""As blobs, which the application's `text_factory` does not change."""
 
 REDEFINED_INDEX: Final = """
 SELECT name FROM sqlite_master WHERE type = 'index' AND tbl_name = ?1 AND instr(lower(sql), (
@@ -58,7 +61,8 @@ class _Statement:
     refusal: str | None = None
     """SQLite replaces the error of a callback with a text of its own."""
     actions: set[int] = attrs.Factory(set)
-    may_concatenate: bool = False
+    concatenates: bool = False
+    """It has a recursion, and that may build ever longer text."""
     altered: str = ""
     written: set[str] = attrs.Factory(set)
     began_s: float = attrs.Factory(time.thread_time)
@@ -74,8 +78,8 @@ class Call:
     began_s: float = attrs.Factory(time.thread_time)
     statement: _Statement = attrs.Factory(_Statement)
     cursors: WeakSet[sqlite3.Cursor] = attrs.Factory(WeakSet)
-    is_interleaved: bool = False
-    """It has fetched from a statement after starting a later one."""
+    definitions: str | None = None
+    """Of the views and triggers that may concatenate in a recursion. None until they are read."""
     has_row_factory: bool = False
     failure: Exception | None = None
     """Ends the call even if the application catches it: an `Abort`, or a failure of this replica."""
@@ -109,12 +113,15 @@ class Connection(sqlite3.Connection):
 
     def own(self, sql: str, *parameters: object) -> Any:
         """Run a statement without rules. Returns its first value, if any."""
+        rows = self._own_rows(sql, *parameters)
+        return rows[0][0] if rows else None
+
+    def _own_rows(self, sql: str, *parameters: object) -> list[Any]:
         call, self._call = self._call, None
         try:
-            rows = sqlite3.Cursor(self).execute(sql, parameters).fetchall()
+            return sqlite3.Cursor(self).execute(sql, parameters).fetchall()
         finally:
             self._call = call
-        return rows[0][0] if rows else None
 
     def own_script(self, sql: str) -> None:
         sqlite3.Cursor(self).executescript(sql)
@@ -153,9 +160,12 @@ class Connection(sqlite3.Connection):
 
     def _start(self, execute: Callable[[str, Any], object], sql: str, parameters: Any) -> None:
         call = self._current()
+        is_outdated = call.definitions is None or not call.statement.actions.isdisjoint(rules.DEFINES)
         call.statement = statement = _Statement(sql)
         call.charge(PYTHON_STEPS)
         super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
+        if is_outdated and not call.is_read:
+            call.definitions = self._step(self._concatenating_definitions)
         if self._step(rules.is_too_deep, sql):
             call.fail(Abort(f"the statement has over {rules.SELECTS_MAX} SELECTs: use several instead"))
         try:
@@ -186,6 +196,10 @@ class Connection(sqlite3.Connection):
                 raise sqlite3.ProgrammingError(refusal or str(error)) from None
             raise
 
+    def _concatenating_definitions(self) -> str:
+        rows = self._own_rows(WITH_DEFINITIONS)
+        return " ".join(filter(rules.concatenates, (sql.decode(errors="replace") for (sql,) in rows))).lower()
+
     def _has_largest_rowid(self, table: str) -> bool:
         quoted = table.replace('"', '""')
         try:
@@ -205,7 +219,6 @@ class Connection(sqlite3.Connection):
             return sqlite3.SQLITE_OK if source is None else sqlite3.SQLITE_DENY
         statement, names = call.statement, ((first or "").lower(), (second or "").lower())
         statement.actions.add(action)
-        statement.may_concatenate |= rules.may_concatenate(statement.sql, action, names[1], source)
         refusal = rules.action_refusal(statement.sql, action, *names, schema)
         if action == sqlite3.SQLITE_PRAGMA:
             # ADD COLUMN tests its constraints with quick_check.
@@ -213,6 +226,9 @@ class Connection(sqlite3.Connection):
             refusal = refusal or rules.pragma_refusal(*names, may_differ=may_differ)
         elif action == sqlite3.SQLITE_FUNCTION and statement.actions.isdisjoint(rules.DEFINES_TABLE):
             refusal = rules.REFUSED_FUNCTIONS.get(names[1])  # only some versions ask about a DEFAULT
+        elif action == sqlite3.SQLITE_RECURSIVE and call.definitions is not None:
+            is_stored = source is not None and source.lower() in call.definitions  # the recursion's name
+            statement.concatenates |= is_stored or rules.concatenates(statement.sql)
         elif action == sqlite3.SQLITE_ALTER_TABLE:
             statement.altered = second or ""
         if refusal:
@@ -227,11 +243,7 @@ class Connection(sqlite3.Connection):
         if (call := self._call) is None:
             return
         call.charge(TICK_STEPS)
-        if (
-            not call.is_read
-            and sqlite3.SQLITE_RECURSIVE in call.statement.actions
-            and call.statement.may_concatenate
-        ):
+        if call.statement.concatenates:
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, PATH_BYTES)
         if call.is_read and time.thread_time() > call.began_s + READ_S:
             call.fail(Abort(f"the query takes over {READ_S:.0f} s: use an index or a LIMIT instead"))
@@ -288,12 +300,10 @@ for _name in (
 
 class Cursor(sqlite3.Cursor):
     connection: Connection
-    _statement: _Statement | None = None
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         self.connection._start(super().execute, sql, parameters)
         call, columns = self.connection._current(), [each[0] for each in (self.description or ())[:3]]
-        self._statement = call.statement
         if columns == ["addr", "opcode", "p1"] and not call.is_read:  # the authorizer is not asked
             call.fail(Abort("EXPLAIN differs between replicas: use it in a query instead"))
         return self
@@ -310,7 +320,6 @@ class Cursor(sqlite3.Cursor):
 
     def __next__(self) -> Any:
         call = self.connection._current()
-        call.is_interleaved |= self._statement is not call.statement
         call.has_row_factory |= self.row_factory is not None
         factory, self.row_factory = self.row_factory, None
         try:

@@ -118,9 +118,14 @@ class File:
 
         def findings(reader: sqlite3.Connection) -> Iterator[bytes]:
             reader.execute("PRAGMA ignore_check_constraints = ON").close()
-            return (text.encode() for (text,) in reader.execute("PRAGMA integrity_check(1)"))
+            for (text,) in reader.execute(f"PRAGMA integrity_check({1 << 30})"):
+                if text.startswith("***") or "index" in text:  # the others are about types and constraints
+                    yield text.encode()
 
-        return [*self.captured(findings)] == [b"ok"]
+        try:
+            return not any(self.captured(findings))
+        except sqlite3.Error:  # also of a generated column. Then it is not known, and the replica stops
+            return False
 
     def captured(self, read: Callable[[sqlite3.Connection], Iterable[bytes]]) -> Iterator[bytes]:
         """What `read` yields for the database as it is now, however late it is iterated."""
@@ -188,7 +193,7 @@ def _as_damage(path: str) -> Iterator[None]:
     """In a replica's own file, an unknown header or a missing state row is damage."""
     try:
         yield
-    except (ValueError, sqlite3.OperationalError) as error:
+    except (TypeError, ValueError, sqlite3.OperationalError) as error:
         if code_of(error) in (None, sqlite3.SQLITE_ERROR):
             raise StorageFailed(f"{path} is damaged: {error}") from None
         raise

@@ -83,26 +83,32 @@ class SqliteMachine(StateMachine):
         return results
 
     def __write(self, entry: Entry) -> object:
-        """SQLite reports `max_bytes` and an exhausted AUTOINCREMENT as a full disk, and only those may abort.
+        """SQLite reports some errors of the SQL as failures of the disk. A second attempt tells them apart.
 
-        A second attempt that writes nothing before its commit tells them apart. It is not made if temporary
-        files may be what filled the disk, as they would fill the memory too.
+        `max_bytes` and an exhausted AUTOINCREMENT look like a full disk. The second attempt writes nothing
+        before its commit. It is not made if temporary files may be what filled the disk, as they would fill
+        the memory too.
 
-        SQLite also reports damage if the row under a running SELECT is deleted. Then the file is intact.
+        Deleting the row under a running SELECT looks like damage. It recurs, and the file is intact.
         """
         call = self.__call(is_read=False)
         try:
             return self.__attempt(entry, call, in_memory=False)
         except sqlite3.Error as error:
-            if code_of(error) == sqlite3.SQLITE_CORRUPT and call.is_interleaved and self.__file.is_intact():
-                raise Abort("a row was deleted while a SELECT read it: call fetchall first instead") from None
-            if code_of(error) != sqlite3.SQLITE_FULL:
-                raise
-            is_quick = time.thread_time() < call.statement.began_s + QUICK_S
-            if not is_quick and self.__file.wal_bytes() + CACHE_BYTES < self.max_bytes // 2:
+            if code_of(error) == sqlite3.SQLITE_FULL:
+                is_quick = time.thread_time() < call.statement.began_s + QUICK_S
+                if not is_quick and self.__file.wal_bytes() + CACHE_BYTES < self.max_bytes // 2:
+                    raise
+            elif code_of(error) == sqlite3.SQLITE_CORRUPT and self.__file.is_intact():
+                self.__file.close()  # its cache may be what was damaged
+            else:
                 raise
         try:
             return self.__attempt(entry, self.__call(is_read=False), in_memory=True)
+        except sqlite3.Error as error:
+            if code_of(error) == sqlite3.SQLITE_CORRUPT and self.__file.is_intact():
+                raise Abort("a row was deleted while a SELECT read it: call fetchall first instead") from None
+            raise
         finally:
             self.__file.close()
 
@@ -231,8 +237,8 @@ def _without_rows(result: object) -> object:
     """A `Row` cannot be copied. Callers get a list either way."""
     if isinstance(result, sqlite3.Row):
         return tuple(result)
-    if type(result) is dict:
+    if isinstance(result, dict):
         return {key: _without_rows(value) for key, value in result.items()}
-    if type(result) is list or type(result) is tuple:
-        return type(result)(map(_without_rows, result))
-    return result
+    if isinstance(result, list):
+        return [*map(_without_rows, result)]
+    return tuple(map(_without_rows, result)) if type(result) is tuple else result

@@ -40,8 +40,6 @@ ARGUMENTS: Final = {
     "fts3_tokenizer": (1, 2),
 }
 """As in SQLite: a schema that gives a function another number of arguments cannot be opened."""
-TEXT_FUNCTIONS: Final = ("printf", "format", "concat", "replace", "json")
-"""Prefixes of the functions whose result can be longer than their arguments."""
 TIME_FUNCTIONS: Final = {
     **dict.fromkeys(("date", "time", "datetime", "julianday", "unixepoch", "strftime"), -1),
     "timediff": 2,
@@ -112,11 +110,8 @@ def is_too_deep(sql: str) -> bool:
     return len(sql) > SELECTS_MAX and _QUOTED_OR_END.sub("", sql).lower().count("select") > SELECTS_MAX
 
 
-def may_concatenate(sql: str, action: int, function: str, source: str | None) -> bool:
-    """Judge a call of the authorizer. The text of a recursion in a view or trigger is unknown, so it may."""
-    if action == sqlite3.SQLITE_RECURSIVE:
-        return "||" in sql or not re.search(rf"(?is)\bwith\b.*{re.escape(source or '')}", sql)
-    return action == sqlite3.SQLITE_FUNCTION and function.startswith(TEXT_FUNCTIONS)
+def concatenates(sql: str) -> bool:
+    return bool(re.search(r"(?i)\|\||\b(printf|format|concat|concat_ws)\s*\(", sql))
 
 
 def reads_clock(function: str, arguments: Sequence[object]) -> bool:

@@ -121,6 +121,19 @@ def test_damage_among_the_receipts_stops_the_next_proposal(machine, path):
             call()
 
 
+def test_damage_to_uncommitted_pages_is_no_result(machine, path):
+    def write(db):
+        db.execute(FILL)
+        if damages:
+            with damages.pop().open("r+b") as file:
+                file.seek(200_000)
+                file.write(b"\xff" * 400_000)
+        return sum(len(v) > 0 for (v,) in db.execute("SELECT v FROM t NOT INDEXED"))
+
+    damages = [Path(f"{path}-wal")]
+    assert machine.propose(write) == 1001
+
+
 def test_a_deleted_file_is_not_taken_for_an_empty_database(machine, path):
     machine.close()
     path.unlink()

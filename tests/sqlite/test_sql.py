@@ -108,6 +108,11 @@ def test_the_entry_is_undone_and_counts_as_applied(machine, make, number):
         ),
         ("CREATE TABLE u (parent_rowid_hint);; SELECT count() FROM u", 0),
         (SERIES + "SELECT length(zeroblob(7 * n)) FROM s WHERE n = 10000 LIMIT 1", 70_000),
+        (
+            f"CREATE VIEW w AS {SERIES} SELECT n FROM s LIMIT 20000;;"
+            "SELECT length(json_group_array(n)) FROM w",
+            108_895,
+        ),
         ("PRAGMA user_version = 7;; PRAGMA user_version", 7),
         ("ALTER TABLE t ADD w DEFAULT ';' CHECK (w != ''); ALTER TABLE t RENAME TO u;; SELECT w FROM u", ";"),
         ("ALTER TABLE t ADD w; ALTER TABLE t DROP w;; SELECT count() FROM pragma_table_info('t')", 2),
@@ -131,6 +136,7 @@ def test_ordinary_sql_works_and_survives_a_snapshot(machine, make, sql, value):
         PATHS.format("printf('%s/abc', x)"),
         f"CREATE VIEW p AS {CONCATENATION};; SELECT * FROM p",
         f"CREATE VIEW w AS {CONCATENATION.replace('p', 'path')};; WITH x AS (SELECT 1) SELECT * FROM w, x",
+        f"CREATE VIEW p AS {CONCATENATION};; WITH c AS (SELECT * FROM p) SELECT * FROM c",
         f"CREATE TRIGGER r AFTER DELETE ON t BEGIN {CONCATENATION}; END;; DELETE FROM t",
     ],
 )
@@ -151,7 +157,10 @@ def test_no_replaced_function_makes_a_schema_that_sqlite_cannot_open(machine, ma
     assert machine.state()
 
 
-def test_deleting_the_row_under_a_join_is_not_taken_for_damage(machine):
+@pytest.mark.parametrize(
+    "other", ["", "CREATE TABLE u (a); INSERT INTO u VALUES (1); ALTER TABLE u ADD k TEXT DEFAULT false;"]
+)
+def test_deleting_the_row_under_a_join_is_not_taken_for_damage(machine, other):
     def delete(db):
         for _ in db.execute(
             "SELECT coalesce(l.price, o.price) FROM o LEFT JOIN l ON l.o = o.id WHERE done = 1"
@@ -159,7 +168,7 @@ def test_deleting_the_row_under_a_join_is_not_taken_for_damage(machine):
             db.execute("DELETE FROM o WHERE id = 1")
 
     machine.propose(
-        "CREATE TABLE o (id INTEGER PRIMARY KEY, done, price); CREATE INDEX i ON o (done);"
+        f"{other} CREATE TABLE o (id INTEGER PRIMARY KEY, done, price); CREATE INDEX i ON o (done);"
         "CREATE TABLE l (o INTEGER, price); CREATE INDEX j ON l (o);"
         "INSERT INTO o VALUES (1, 1, 9), (2, 1, 9);; INSERT INTO l VALUES (1, 5), (1, 6), (1, NULL)"
     )
