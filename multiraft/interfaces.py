@@ -132,8 +132,15 @@ class StateMachine:
     canonical_version: int = 0
     """Change it with the encoding of `canonical_state`. Only replicas with equal versions are compared."""
 
+    multiraft_hooks: tuple[str, ...] = ()
+    """Which of `find_keyed_receipt`, `library_version` and `min_machine_threads` this class means as hooks.
+    An application may use those names for purposes of its own, so the engine ignores them otherwise.
+    """
+
     library_version: str | None = None
-    """A library that results depend on, such as "SQLite 3.40.1". Status warns if hosts differ in it."""
+    """A library that results depend on, such as "SQLite 3.40.1". Status warns if hosts differ in it.
+    List it in `multiraft_hooks`.
+    """
 
     check_proposal: Callable[[bytes], None] | None = None
     """Optional validator that raises before a malformed proposal enters the log, where it would stop the
@@ -250,7 +257,10 @@ class StateMachine:
         return None
 
     def find_keyed_receipt(self, key: bytes, receipt_id: bytes, /) -> bytes | None:  # noqa: ARG002 - the same
-        """Replaces `find_receipt` in a machine that stores receipts under their `key`, beside its rows."""
+        """Replaces `find_receipt` in a machine that stores receipts under their `key`, beside its rows.
+
+        List it in `multiraft_hooks`.
+        """
         return self.find_receipt(receipt_id)
 
     def sync(self) -> None:

@@ -110,6 +110,7 @@ class Store:
 class Range(StateMachine):
     blocking = True  # it waits for the disk, so the host calls it in a worker thread
     snapshot_on_demand = True  # `sync` alone lets the host compact its log
+    multiraft_hooks = ("find_keyed_receipt",)  # this hook is opt-in
 
     def __init__(self, store: Store, group: int) -> None:
         self.store, self.sql, self.one, self.group = store, store.sql, store.one, group

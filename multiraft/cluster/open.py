@@ -46,7 +46,8 @@ async def open_cluster(config: ClusterConfig, machines: AnyFactory) -> AsyncIter
     Args:
         config: The host's configuration.
         machines: As for `open_host`. Entries have their `key`; queries come without it. An
-            attribute `min_machine_threads` of the factory raises `machine_threads` to that.
+            attribute `min_machine_threads` of the factory raises `machine_threads` to that, if its
+            `multiraft_hooks` lists that name.
 
     Raises:
         ClusterMismatch: A host in `join` belongs to another cluster or application.
@@ -94,7 +95,9 @@ async def open_node(
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     if kind != PROGRAM and isinstance(config, ClusterConfig) and config.ranges == "explicit":
         raise ConfigError("ranges", '"explicit" is for open_cluster; the ranges of a database cover all keys')
-    threads = getattr(machines, "min_machine_threads", None)
+    hooks = getattr(machines, "multiraft_hooks", ())
+    is_meant = isinstance(hooks, (tuple, list, set)) and "min_machine_threads" in hooks
+    threads = getattr(machines, "min_machine_threads", None) if is_meant else None
     own = label or await checked_label(config, MACHINES if kind == PROGRAM else "")
     if isinstance(threads, int) and threads > config.host.machine_threads:
         config = attrs.evolve(config, host=attrs.evolve(config.host, machine_threads=threads))

@@ -254,7 +254,7 @@ class Survey:
 def _library_version(groups: Iterable[Group]) -> str | None:
     """Read from the classes, so that no code of the application runs."""
     kinds = {type(group.machine.machine) for group in groups if isinstance(group.machine, Guarded)}
-    versions = (kind.library_version for kind in kinds)
+    versions = (kind.library_version for kind in kinds if "library_version" in kind.multiraft_hooks)
     return ", ".join(sorted({each for each in versions if isinstance(each, str)}))[:200] or None
 
 

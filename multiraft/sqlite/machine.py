@@ -39,6 +39,7 @@ class SqliteMachine(StateMachine):
     min_machine_threads: int = 4
     """A cluster's host has at least so many `machine_threads`, so that a slow call delays no other range."""
 
+    multiraft_hooks = ("library_version", "min_machine_threads")
     blocking = True
     shares_store = False
     snapshot_on_demand = True

@@ -327,7 +327,7 @@ class _Expected:
                 f"the machine has applied up to {machine.applied_index} before anything was: "
                 "start with empty files"
             )
-        if _overrides(machine, "find_receipt") or _overrides(machine, "find_keyed_receipt"):
+        if _overrides(machine, "find_receipt") or "find_keyed_receipt" in machine.multiraft_hooks:
             entries = self.entries = with_tokens(entries, keys)
         self.splits = _overrides(machine, "check_split")
         self.results: list[Any] = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from multiraft.cluster.machine.receipts import KeyedEntry, Token, digest_of
+from multiraft.cluster.machine.receipts import KeyedEntry, Token, digest_of, stored_receipt
 from multiraft.interfaces import StateMachine
 from multiraft.types import Entry, KeyRange
 
@@ -32,7 +32,7 @@ def check_receipts(
     keyed = [(at, each) for at, each in enumerate(entries) if isinstance(each, KeyedEntry)]
     now_ms = max((each.token.time_ms for at, each in keyed if at < len(results)), default=0)
     for at, entry in keyed:
-        found = machine.find_keyed_receipt(entry.key, entry.token.id)
+        found = stored_receipt(machine, entry.key, entry.token.id)
         what = f"the receipt of the entry at {entry.index}"
         is_live = at < len(results) and entry.token.expires_ms > now_ms
         if is_live and found is None and (owned is None or entry.key in owned):

@@ -58,7 +58,13 @@ WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
 WITH_DATABASE = [each for each in WITH_CLUSTERS if each != "56a5f20c"]
 WITH_STAMPS = [each for each in WITH_DATABASE if each != "0ee34067"]
 WITH_SERVED = [each for each in WITH_STAMPS if each != "ca5d11cc"]
-OPT_INS = {}
+OPT_INS = {
+    "hook StateMachine: find_keyed_receipt": "multiraft_hooks",
+    "hook StateMachine: library_version": "multiraft_hooks",
+    "hook looked up: min_machine_threads": "multiraft_hooks",
+    "hook StateMachine: multiraft_hooks": "itself: it has the project's name",
+    "hook looked up: multiraft_hooks": "itself",
+}
 """For each hook that a release lacked: what an application sets before the engine uses that name."""
 SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
 """Where 56a5f20c contradicts the first release; see docs/upgrading.md."""

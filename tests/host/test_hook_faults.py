@@ -83,7 +83,7 @@ class Hooked(StateMachine):
 
 NAMES = {name for name in vars(StateMachine) if not name.startswith("_")}
 NAMES -= {"blocking", "shares_store", "snapshot_on_demand", "syncs_any_time", "canonical_version"}
-NAMES -= {"library_version", "find_keyed_receipt"}  # the engine calls `find_receipt` through the latter
+NAMES -= {"library_version", "find_keyed_receipt", "multiraft_hooks"}  # opt-in, and only for clusters
 for name in NAMES - vars(Hooked).keys():
     setattr(Hooked, name, lambda self, *_, name=name: self.strike(name))
 

@@ -58,6 +58,20 @@ def test_a_slow_tenant_delays_no_other(tmp_path):
         assert sorted(cluster.propose_many([(b"a", b""), (b"b", b"")])) == [0, 1]
 
 
+def test_the_names_of_new_hooks_mean_nothing_without_an_opt_in(tmp_path):
+    class Earlier(Tenant):
+        multiraft_hooks = ()
+
+        def find_keyed_receipt(self):
+            raise AssertionError("a method with a purpose of its own")
+
+    host = HostConfig(data_dir=tmp_path, listen="127.0.0.1:0", drain_s=0)
+    with sync.open_cluster(ClusterConfig(host=host), Earlier) as cluster:
+        migrate(cluster, b"a")
+        assert [cluster.propose(b"a", order(1), idempotency_key="k")[0][0] for _ in range(2)] == [1, 1]
+        assert cluster.host.config.machine_threads == 1
+
+
 def test_a_load_test_of_nothing_but_aborts_fails():
     options = ("--hosts=1", "--groups=1", "--inflight=1", "--warmup=0", "--seconds=1")
     assert "must be JSON" in command("bench", "--machines=docs.examples.tenants:Tenant", *options, status=1)

@@ -85,10 +85,13 @@ def digest_of(data: bytes) -> bytes:
 
 def stores_receipts(machine: StateMachine) -> bool:
     kind = type(machine)
-    return (
-        kind.find_receipt is not StateMachine.find_receipt
-        or kind.find_keyed_receipt is not StateMachine.find_keyed_receipt
-    )
+    return kind.find_receipt is not StateMachine.find_receipt or "find_keyed_receipt" in kind.multiraft_hooks
+
+
+def stored_receipt(machine: StateMachine, key: bytes, receipt_id: bytes) -> bytes | None:
+    if "find_keyed_receipt" in machine.multiraft_hooks:
+        return machine.find_keyed_receipt(key, receipt_id)
+    return machine.find_receipt(receipt_id)
 
 
 def would_lose_receipts(machine: StateMachine) -> bool:
@@ -137,7 +140,7 @@ def _chunks(receipts: list[Receipt]) -> Iterator[bytes]:
 def find(machine: StateMachine, memory: MemoryReceipts, key: bytes, token: Token) -> Stored | None:
     """The receipt for a token, unless it has expired."""
     if stores_receipts(machine):
-        data = machine.find_keyed_receipt(key, token.id)
+        data = stored_receipt(machine, key, token.id)
     else:
         data = memory[token.id].data if token.id in memory else None
     if data is None:
