@@ -232,6 +232,7 @@ class Guarded(Divisible):
         self.has_size = type(machine).estimate_size is not StateMachine.estimate_size
         # As they are, so that the engine sees what is wrong with them.
         self.find_receipt = machine.find_receipt  # type: ignore[method-assign]  # passed on, not replaced
+        self.find_keyed_receipt = machine.find_keyed_receipt  # type: ignore[method-assign]  # the same
         self.sync = machine.sync  # type: ignore[method-assign]  # the same
         self.discard = machine.discard  # type: ignore[method-assign]  # the same
         self.close = machine.close  # type: ignore[method-assign]  # the same
