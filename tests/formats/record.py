@@ -35,6 +35,7 @@ HAS_CLUSTERS = importlib.util.find_spec("multiraft.cluster") is not None
 HAS_DATABASE = importlib.util.find_spec("multiraft.ranges") is not None
 HAS_STAMPS = importlib.util.find_spec("multiraft.stamps") is not None
 HAS_SERVED = importlib.util.find_spec("multiraft.served") is not None
+HAS_SQL = importlib.util.find_spec("multiraft.sqlite") is not None
 HERE = Path(__file__).absolute().parent
 SMALL = {"segment_bytes": 64 << 10, "max_log_bytes": 1 << 20, "snapshot_keep_entries": 2}
 ITEMS = [str(number) * 6000 for number in range(10)]
@@ -256,7 +257,7 @@ SURFACE_PATHS = ("/admin/openapi.json", "/admin/status", "/metrics")
 def surface(openapi, status, metrics):
     """The installed release's surface, given a running store's answers for `SURFACE_PATHS`."""
     lines = set(_commands("$ multiraft", command_line))
-    for module in ("", ".cluster", ".client", ".testing", ".ranges", ".aio", ".sync"):
+    for module in ("", ".cluster", ".client", ".testing", ".ranges", ".aio", ".sync", ".sqlite"):
         if importlib.util.find_spec(f"multiraft{module}"):
             lines.update(_exports(importlib.import_module(f"multiraft{module}")))
     settings = attrs.fields_dict(kv_config.KvTable) if HAS_CLUSTERS else FIRST_KV_SETTINGS
@@ -288,6 +289,8 @@ def main(target):
             subprocess.run([sys.executable, "-I", HERE / "record_receipts.py"], check=True)
         if HAS_SERVED:
             subprocess.run([sys.executable, "-I", HERE / "record_served.py"], check=True)
+        if HAS_SQL:
+            subprocess.run([sys.executable, "-I", HERE / "record_sql.py"], check=True)
         subprocess.run([sys.executable, "-I", HERE / "record_pickles.py", f"{target}.pickles.xz"], check=True)
         store = Store()
         try:

@@ -36,11 +36,11 @@ def get(http, path):
 
 
 @contextmanager
-def serving(folder, kind, *flags, directories=()):
+def serving(folder, kind, *flags, directories=(), machines="ordered:Store"):
     """Yields the HTTP addresses of hosts on new ports, and then kills them."""
     directories = directories or [f"{kind}/{n}" for n in range(HOSTS[kind])]
     peers, http = (sorted(f"127.0.0.1:{port}" for port in free_ports(len(directories))) for _ in range(2))
-    command = [*MULTIRAFT, "serve", "--machines=ordered:Store", f"--groups={GROUPS[kind]}", *flags]
+    command = [*MULTIRAFT, "serve", f"--machines={machines}", f"--groups={GROUPS[kind]}", *flags]
     command += [f"--peers={','.join(peers)}", "--set=segment_bytes=65536"]
     with ExitStack() as stack:
         for n, directory in enumerate(directories):

@@ -58,6 +58,7 @@ WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
 WITH_DATABASE = [each for each in WITH_CLUSTERS if each != "56a5f20c"]
 WITH_STAMPS = [each for each in WITH_DATABASE if each != "0ee34067"]
 WITH_SERVED = [each for each in WITH_STAMPS if each != "ca5d11cc"]
+WITH_SQL = [each for each in WITH_SERVED if each != "e4697f86"]
 OPT_INS = {
     "hook StateMachine: find_keyed_receipt": "multiraft_hooks",
     "hook StateMachine: library_version": "multiraft_hooks",
@@ -137,7 +138,7 @@ async def open_store(folder, addresses):
 
 
 def test_the_fixtures_are_found():
-    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc", "e4697f86"} <= set(RELEASES)
+    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc", "e4697f86", "eb2c5bd3"} <= set(RELEASES)
 
 
 @pytest.mark.parametrize("release", RELEASES)
