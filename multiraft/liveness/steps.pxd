@@ -16,7 +16,7 @@ cdef class Steps:
     cdef public object _routes
     cdef public Bindings _bindings
     cdef public Attachments _attachments
-    cdef public object _balance
+    cdef public object _balance, _catch_up
     cdef public dict _orders
 
     @cython.locals(host=HostState, route=Peer, raft=Raft)

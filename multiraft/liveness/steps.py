@@ -15,6 +15,7 @@ from multiraft.liveness.attachments import Attachments
 from multiraft.liveness.leader_balance import LeaderBalance
 from multiraft.messages import Hello, Message, MessageType
 from multiraft.peers.bindings import Bindings
+from multiraft.peers.catch_up import CatchUp
 from multiraft.peers.routes import Routes
 from multiraft.peers.sender import Sender
 from multiraft.raft.failures import EntriesLost, PeerNotFound, RaftFailure, StepLocalMessage
@@ -30,6 +31,7 @@ class Steps:
     _bindings: Bindings
     _attachments: Attachments
     _balance: LeaderBalance
+    _catch_up: CatchUp
     _orders: dict[tuple[int, int], tuple[Message, int]] = field(default_factory=dict)
     """Orders to stand that could not be followed yet, and up to which tick they count.
 
@@ -65,6 +67,8 @@ class Steps:
         if kind is MessageType.PROP or kind is MessageType.READ_INDEX:
             return True
         if kind is MessageType.TRANSFER_LEADER and not self._balance.gives_way(group, message):
+            return False
+        if kind is MessageType.APP_RESP and self._catch_up.holds(group, route, message):
             return False
         if kind is not MessageType.SNAP:  # a snapshot arrives as a file, in a request of its own
             raft = group.raft

@@ -21,7 +21,8 @@ from multiraft.peers.greetings import Greetings
 from multiraft.peers.peer import PASSED_ON, Peer, pieces_of
 from multiraft.peers.sender import Sender
 from multiraft.raft.core import RaftRole
-from multiraft.raft.progress import REPLICATE
+from multiraft.raft.progress import SNAPSHOT
+from multiraft.raft.replication import ask_again
 from multiraft.types import DIRECTORY, GroupId, MemberId
 
 GROUPS_LOOKED_AT: Final = 8
@@ -117,8 +118,7 @@ class Routes:
             if id_ == raft.leader:
                 self._leader_found(group)
             elif raft.role is RaftRole.LEADER:
-                raft.report_unreachable(id_)  # what went the other way is lost
-                self._host.mark_dirty(group)
+                self._probe(home, group)  # what went the other way is lost
 
     def _point(self, group: Group, changed: dict[MemberId, Peer]) -> None:
         for peer in changed.values():
@@ -263,8 +263,9 @@ class Routes:
         """An ack from before the break may have ended the probe. A member that has restarted needs one."""
         for member, route in group.routes.items():
             progress = group.raft.progress.get(member)
-            if route is peer and progress is not None and progress.state is REPLICATE:
+            if route is peer and progress is not None and progress.state is not SNAPSHOT:
                 group.raft.report_unreachable(member)
+                ask_again(group.raft, member, progress)  # a write may need it before the next heartbeat
                 self._host.mark_dirty(group)
 
     def peer_down(self, address: str, lane: Lane, reason: str) -> None:

@@ -388,9 +388,10 @@ def on_unreachable(state: State, message: Message) -> None:
     if progress.state is REPLICATE:
         progress.become_probe()
         progress.flow_paused = message.reject
-    elif progress.state is PROBE and state.config.commit_notices:
-        # If it is lost no answer will come: another probe with the next proposal or beat.
-        progress.flow_paused = message.reject
+    if progress.state is PROBE and state.config.commit_notices:
+        # Paused until it answers a heartbeat. Otherwise each proposal would read its backlog again, in vain.
+        progress.flow_paused = True
+        progress.held_answer = None  # it may have restarted since
     if state.logger is not None:
         state.logger(
             Level.DEBUG,

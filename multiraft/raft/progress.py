@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from multiraft.messages import Message
 from multiraft.raft.inflights import Inflights
 from multiraft.types import Index
 
@@ -48,6 +49,8 @@ class Progress:
             answer lifts it for one append.
         recent_active: It answered since the last check for a quorum (thesis §6.2).
         is_learner: It gets the log but has no vote (thesis §4.2.1).
+        held_answer: In PROBE: its answer, which the host steps when there is room for the backlog
+            (peers/catch_up.py). Until then the probe is not repeated.
         attachment: While not None, its host vouches for it without being asked for each group: it follows us,
             and counts as active. The host's object; what it is means nothing here.
     """
@@ -57,6 +60,7 @@ class Progress:
         "appended",
         "attachment",
         "flow_paused",
+        "held_answer",
         "inflights",
         "is_learner",
         "match",
@@ -89,6 +93,7 @@ class Progress:
         self.is_learner = is_learner
         self.inflights = inflights
         self.attachment: object | None = None
+        self.held_answer: Message | None = None
 
     def start_over(self, match: Index, next_index: Index) -> None:
         """Forget what a former term knew. Nobody counts as active yet."""
@@ -126,6 +131,7 @@ class Progress:
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state
+        self.held_answer = None
         self.flow_paused = False
         self.pending_snapshot = 0
         self.inflights.reset()

@@ -85,11 +85,12 @@ def ask_again(state: State, member: MemberId, progress: Progress) -> None:
     Copies of the probe itself, one for every beat, would fill a link that is slow, or that was held
     up while beats were queued, and nothing else would get through for a long time.
     """
+    if progress.held_answer is not None:
+        return
     anchor = progress.next - 1
     try:
         term = state.log.term(anchor)
     except LogCompacted:
-        progress.flow_paused = False
         _send_snapshot(state, member, progress)
         return
     state.messages.append(Message(APP, member, state.id, state.term, term, anchor, state.log.committed))
@@ -97,6 +98,11 @@ def ask_again(state: State, member: MemberId, progress: Progress) -> None:
 
 def _send_snapshot(state: State, member: MemberId, progress: Progress) -> bool:
     logger = state.logger
+    if state.config.commit_notices:
+        # If none can be sent now, the answer to a heartbeat tries again, and not every proposal.
+        if progress.state is REPLICATE:
+            progress.become_probe()
+        progress.flow_paused = True
     if not progress.recent_active:
         # A snapshot is expensive, and somebody who does not answer would not take it.
         if logger is not None:
@@ -163,6 +169,8 @@ def take_beats(state: State) -> list[tuple[MemberId, Index]]:
         commit = min(progress.match, committed)
         appended, answered = progress.appended, progress.answered
         progress.appended = progress.answered = False
+        if progress.attachment is not None and progress.held_answer is not None:
+            continue  # its host vouches for it, and it waits for its turn to catch up
         if progress.attachment is not None and progress.state is REPLICATE:
             if progress.sent_commit < commit:
                 progress.silent_beats += 1
