@@ -318,15 +318,17 @@ def on_heartbeat_response(state: State, message: Message) -> None:
         _log_unknown(state, message.sender)
         return
     progress.recent_active = True
-    if progress.state is PROBE and progress.flow_paused and state.config.commit_notices:
-        ask_again(state, message.sender, progress)  # and it stays paused
-    else:
+    if progress.match >= state.log.last_index and progress.state is not PROBE:
         progress.flow_paused = False
-    if (progress.match < state.log.last_index or progress.state is PROBE) and not _is_patient(
-        state, progress
-    ):
+    elif message.context and progress.heard_tick == state.ticks and state.config.commit_notices:
+        pass  # every read has such an answer, and must not cost an append to a follower that is behind
+    elif progress.state is PROBE and progress.flow_paused and state.config.commit_notices:
+        ask_again(state, message.sender, progress)  # and it stays paused
+    elif not _is_patient(state, progress):
         # What was sent may be lost: an append, if only an empty one, finds out.
+        progress.flow_paused = False
         send_append(state, message.sender, progress, even_empty=True)
+    progress.heard_tick = state.ticks
     confirm_reads(state, message)
 
 

@@ -44,6 +44,7 @@ class Progress:
         answered: An append was answered since then.
         silent_beats: Heartbeats it answered, or was spared, since match last rose (`commit_notices`).
             Negative: the next answer is to say what became of the appends.
+        heard_tick: The leader's tick at its last answer to a heartbeat.
         pending_snapshot: In SNAPSHOT: the index of the snapshot that was sent.
         flow_paused: PROBE: an append is under way; REPLICATE: the window is full. A heartbeat's
             answer lifts it for one append.
@@ -60,6 +61,7 @@ class Progress:
         "appended",
         "attachment",
         "flow_paused",
+        "heard_tick",
         "held_answer",
         "inflights",
         "is_learner",
@@ -93,6 +95,7 @@ class Progress:
         self.is_learner = is_learner
         self.inflights = inflights
         self.attachment: object | None = None
+        self.heard_tick = -1
         self.held_answer: Message | None = None
 
     def start_over(self, match: Index, next_index: Index) -> None:

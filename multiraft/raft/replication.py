@@ -9,7 +9,7 @@ from typing import Final
 
 from multiraft.errors import LogCompacted
 from multiraft.messages import Message, MessageType, Run
-from multiraft.raft.progress import PROBE, REPLICATE, Progress
+from multiraft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from multiraft.raft.read_index import encode_position
 from multiraft.raft.runs import total_weight
 from multiraft.raft.state import State
@@ -169,8 +169,10 @@ def take_beats(state: State) -> list[tuple[MemberId, Index]]:
         commit = min(progress.match, committed)
         appended, answered = progress.appended, progress.answered
         progress.appended = progress.answered = False
-        if progress.attachment is not None and progress.held_answer is not None:
-            continue  # its host vouches for it, and it waits for its turn to catch up
+        if progress.attachment is not None and (
+            progress.held_answer is not None or progress.state is SNAPSHOT
+        ):
+            continue  # its host vouches for it, and it waits for its backlog or its snapshot
         if progress.attachment is not None and progress.state is REPLICATE:
             if progress.sent_commit < commit:
                 progress.silent_beats += 1

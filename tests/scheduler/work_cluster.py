@@ -33,7 +33,7 @@ from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store
 from multiraft.storage.writer import InlineWriter, Work, Writer
-from multiraft.types import Entry, GroupId, Member
+from multiraft.types import Entry, GroupId, Member, Role
 from tests.transport.memory import MemoryNetwork, Passage
 
 HOSTS = 3
@@ -72,6 +72,9 @@ class Tally(StateMachine):
     def snapshot(self) -> list[bytes]:
         return []
 
+    def restore(self, chunks) -> None:
+        pass
+
 
 class Answers:
     """A waiter for all proposals of a wave."""
@@ -103,7 +106,7 @@ class WorkHost:
         self.transport = cluster.network.open(hello, self)  # type: ignore[arg-type]  # by __getattr__
         environment = Environment(
             clock=cluster,
-            random=lambda n: (number * n) // (HOSTS + 1),  # different timeouts on each host
+            random=lambda n: (number * n) // (cluster.size + 1),  # different timeouts on each host
             store=self.store,
             snapshots=SnapshotFiles(files, "/data"),
             transport=self.transport,
@@ -171,7 +174,8 @@ class WorkHost:
 class WorkCluster:
     """Three hosts, and groups that have a member on each."""
 
-    def __init__(self) -> None:
+    def __init__(self, hosts: int = HOSTS) -> None:
+        self.size = hosts
         self.time = 0.0
         self._ticks = 0
         self.rounds = 0
@@ -182,7 +186,7 @@ class WorkCluster:
         self._by_address: dict[str, WorkHost] = {}
         self.network = MemoryNetwork(self._schedule, fate=self._sent)
         self.hosts = []
-        for number in range(1, HOSTS + 1):
+        for number in range(1, hosts + 1):
             host = WorkHost(self, number)
             self.hosts.append(host)
             self._by_address[host.transport.address] = host
@@ -232,9 +236,11 @@ class WorkCluster:
                     arrive()
         return True
 
-    def create(self, groups: int) -> None:
-        """Groups 1 to `groups`, all led by the first host."""
+    def create(self, groups: int, learners: int = 0) -> None:
+        """Groups 1 to `groups`, all led by the first host. The last hosts have the learners."""
         members = [Member(n, host.transport.address) for n, host in enumerate(self.hosts, 1)]
+        for place in range(len(members) - learners, len(members)):
+            members[place] = attrs.evolve(members[place], role=Role.LEARNER)
         for number, host in enumerate(self.hosts, 1):
             wanted = {g: (predefined(members), GroupMeta(number)) for g in range(1, groups + 1)}
             host.registry.create_groups(wanted, Answers())
