@@ -13,6 +13,7 @@ from multiraft.types import GroupId, Index, Member, MemberId, Term
 
 SLOW_DISK: Final = "its disk is slow"
 SLOW_CPU: Final = "its CPU is slow"
+SLOW_APPLY: Final = "its state machines are slow"
 """How the reasons in `HostHealth.slow_hosts` begin. Hosts report them to the planner, and one of an earlier
 release takes the first for a disk that is filling up: it gives that host no leaders either."""
 

@@ -7,6 +7,7 @@ import attrs
 import pytest
 import trio
 
+from multiraft import Role
 from multiraft.admin.health import described_health
 from multiraft.cli.status import trouble_lines, verdict_line
 from multiraft.cluster.machine.machines import DIRECTORY
@@ -63,3 +64,27 @@ async def test_the_slow_leader_of_the_directory_group_leads_nothing_and_spares_i
         assert slow.node.host.slow is None
         assert bool({each.id for each in slow.node.host.leading} - {DIRECTORY}) == balance_leaders
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+@simulated
+async def test_a_slow_host_takes_the_replicas_that_have_no_other_place(fleet, is_drained):
+    hosts = await start(fleet, 4, KEYS[1:], gone_after_s=5)
+    await trio.sleep(30)
+    slow, first, second, leaving = sorted(hosts, key=lambda each: len(each.node.host.groups))
+    assert 1 < len(slow.node.host.groups) < 4
+    fleet.nursery.start_soon(write, first)
+    slow.slow_until = inf
+    await trio.sleep(20)
+    assert slow.node.host.slow
+    if is_drained:
+        fleet.nursery.start_soon(first.node.drain, leaving.address)
+    else:
+        kill(leaving)
+    await trio.sleep(40)
+    for group in (1, 2, 3):
+        voters = {
+            each.address for each in first.node.host.group(group).members.values() if each.role is Role.VOTER
+        }
+        assert voters == {first.address, second.address, slow.address}
+    assert slow.node.host.slow

@@ -34,6 +34,7 @@ from multiraft.cluster.planning.layout import ROOM_MAX
 from multiraft.cluster.planning.pace import BESIDE_LEADERS, Brake, Window, pace_of_copies, pace_of_leaders
 from multiraft.cluster.planning.planner import plan
 from multiraft.cluster.planning.presence import (
+    ALSO,
     BEHIND,
     CLOSING,
     FILLING,
@@ -43,6 +44,7 @@ from multiraft.cluster.planning.presence import (
     WAITS_MAX,
     Presence,
     Report,
+    is_only_slow,
     report_s,
 )
 from multiraft.cluster.planning.rounds import Plan
@@ -295,7 +297,7 @@ class Overseer:
         elif not_ready is None:
             not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
             self._reconciler.bulletin.note_room(is_filling=not_ready is not None)
-            not_ready = self._host.slow or not_ready
+            not_ready = ALSO.join(filter(None, (self._host.slow, not_ready))) or None
         is_current = directory.older_host(PLACEMENT_PROTOCOL) is None
         merges = await self._verdicts.current(self._router.table.settings or Settings()) if is_current else {}
         self._loads.look()
@@ -579,7 +581,11 @@ class Overseer:
             *(self._router.table.copy(), number, waits, parted, self._judged),
             silent={*self._misses()} if overview is None and unled and outdated is None else silent,
             cut_off=overview is not None and overview.cut_off,
-            not_ready={each.number: each.not_ready for each in hosts if each.not_ready is not None},
+            not_ready={
+                each.number: each.not_ready
+                for each in hosts
+                if each.not_ready is not None and not is_only_slow(each.not_ready)
+            },
             unled=unled,
             outdated=outdated,
             notices=self._reconciler.bulletin.notices(),

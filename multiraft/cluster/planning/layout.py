@@ -46,6 +46,13 @@ class HostView(NamedTuple):
     """It is not ready only because it is starting or catching up."""
     sends: float = inf
     """New replicas that rebalancing may have on their way from the groups that it leads (pace.py)."""
+    is_only_slow: bool = False
+    """It is not ready only because it is slow. A slow replica is better than none."""
+
+    @property
+    def takes_repairs(self) -> bool:
+        """Whether it may get a replica that is missing, or must leave another host."""
+        return self.ready or self.is_only_slow
 
     @property
     def takes_part(self) -> bool:

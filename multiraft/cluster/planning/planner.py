@@ -291,7 +291,7 @@ class _Planner:
         for group, row in self.groups.items():
             if row.adrift and row.leader and group not in self.plan.hosts:
                 on, least = row.hosts, min(self.wanted, row.adrift)
-                targets = [*filter(self.round.open_to, self.round.up)]
+                targets = [*filter(self.round.open_to_repair, self.round.up)]
                 while len(on) < least and (more := self.choose(row._replace(hosts=on), [0], targets)):
                     on = (*on, more[-1])
                 if len(on) >= least:  # the directory takes no fewer
@@ -319,9 +319,10 @@ class _Planner:
         ready = {
             h
             for h in self.round.up
-            if self.hosts[h].ready and self.round.stuck[h] < self.round.settings.arriving_max
+            if self.hosts[h].takes_repairs and self.round.stuck[h] < self.round.settings.arriving_max
         }
-        targets = [h for h in ready if self.round.open_to(h)]
+        targets = [h for h in ready if self.round.open_to_repair(h)]
+        quick = {h for h in ready if self.hosts[h].ready}
         refused: set[object] = set()
         faults = self.faults(least)
         for part, _, group in faults:
@@ -338,12 +339,12 @@ class _Planner:
             # Groups without a place are many, and stay so. They must not keep back those after them.
             if not sources or case in refused:
                 continue
-            hosts = self.copyset_for(group, least, ready)
+            hosts = self.copyset_for(group, least, quick)
             if hosts is None:
                 hosts = self.exchange(group, part, sources, least, targets, ready)
             if hosts:
                 self.round.move(group, hosts, WHY[part])
-                targets = [h for h in targets if h not in hosts or self.round.open_to(h)]
+                targets = [h for h in targets if h not in hosts or self.round.open_to_repair(h)]
             elif hosts is not None:
                 refused.add(case)
         return len(faults)
@@ -383,6 +384,10 @@ class _Planner:
             crowd > least and crowd > (self.choose(row, sources, [*ready]) or choice)[0]
         ):
             return ()
+        if self.hosts[target].slow and (best := self.choose(row, sources, [*ready])) is not None:
+            *_, better = best
+            if not self.hosts[better].slow:
+                return ()  # a quick host is as good a place, and is only busy
         if part == CLOSE and group in self.hosts[target].unfit:
             return None
         return *(h for h in row.hosts if h != source), target
@@ -439,6 +444,7 @@ class _Planner:
     ) -> tuple[int, float, int, int] | None:
         """(crowding, fullness, source, target) of the best exchange."""
         best, emptiest = None, sorted([(self.round.fullness(target), target) for target in targets])
+        emptiest.sort(key=lambda each: self.hosts[each[1]].slow)
         if row.leaving:  # a replica that is still there costs nothing
             emptiest.sort(key=lambda each: each[1] not in row.leaving)
         for source in sources:

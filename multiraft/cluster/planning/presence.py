@@ -20,7 +20,7 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState, Table
 from multiraft.cluster.planning.notices import Notice
 from multiraft.cluster.planning.writers import NOTHING, Writers, Writing
-from multiraft.status import SLOW_CPU, SLOW_DISK
+from multiraft.status import SLOW_APPLY, SLOW_CPU, SLOW_DISK
 from multiraft.types import GroupId
 
 REPORT_S_MAX: Final = 5.0
@@ -59,6 +59,10 @@ STOPPED: Final = "its copy of the directory is stopped: "
 """How it begins to say that it cannot follow the table. It counts as silent then, and in time as gone."""
 FILLING: Final = "its disk is "
 """How it begins to say that it has little room. With any other reason but slowness, its disk is full."""
+SLOW: Final = (SLOW_DISK, SLOW_CPU, SLOW_APPLY)
+"""How it begins to say that it is slow."""
+ALSO: Final = ", and "
+"""Between that and its lack of room, if it has both."""
 
 
 class Burden(enum.Enum):
@@ -69,6 +73,11 @@ class Burden(enum.Enum):
     """It is slow, or has little room. Its members take part as all others do."""
     FULL = enum.auto()
     """Its log may take no entries."""
+
+
+def is_only_slow(not_ready: str | None) -> bool:
+    """Whether slowness is all that keeps a host from being ready."""
+    return not_ready is not None and not_ready.startswith(SLOW) and ALSO + FILLING not in not_ready
 
 
 def report_s(settings: Settings) -> float:
@@ -233,7 +242,7 @@ class Presence:
     def is_slow(self, number: int) -> bool:
         """Whether a host says that it holds up the groups that it leads (liveness/slowness.py)."""
         report = self.reports.get(number)
-        return report is not None and (report.not_ready or "").startswith((SLOW_DISK, SLOW_CPU))
+        return report is not None and (report.not_ready or "").startswith(SLOW)
 
     def silent_s(self, number: int, now: float) -> float:
         return now - self._heard.get(number, self.since)

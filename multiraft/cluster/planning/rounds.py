@@ -166,8 +166,12 @@ class Round:
 
     def open_to(self, host: int) -> bool:
         """Whether the host may be given one more copy now."""
+        return self.hosts[host].ready and self.open_to_repair(host)
+
+    def open_to_repair(self, host: int) -> bool:
+        """The same for a replica that is missing or misplaced, which a slow host takes too."""
         view = self.hosts[host]
-        return view.ready and self.arriving[host] < min(
+        return view.takes_repairs and self.arriving[host] < min(
             view.room, self.settings.arriving_max - self.stuck[host]
         )
 

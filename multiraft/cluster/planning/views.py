@@ -9,7 +9,7 @@ from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow, HostRow, coming
 from multiraft.cluster.planning.layout import ROOM_MAX, GroupView, HostView
 from multiraft.cluster.planning.notices import ALL_WELL, missing_functions
-from multiraft.cluster.planning.presence import BEHIND, STARTING, Presence
+from multiraft.cluster.planning.presence import BEHIND, STARTING, Presence, is_only_slow
 from multiraft.types import GroupId, Role
 
 Places = Mapping[str, int]
@@ -40,6 +40,7 @@ def host_views(
             unfit=presence.notices.get(host.address, ALL_WELL).unfit,
             is_awaited=presence.not_ready(number, now) in (STARTING, BEHIND),
             sends=sends,
+            is_only_slow=is_only_slow(presence.not_ready(number, now)),
         )
         for number, host in hosts.items()
     }

@@ -219,3 +219,16 @@ def test_balance_brings_no_replica_back_to_where_it_keeps_stopping() -> None:
     hosts[4] = hosts[4]._replace(unfit={*range(1, 12)})
     groups = {group: GroupView((1, 2, 3), leader=group % 3 + 1) for group in range(1, 13)}
     assert [*plan(hosts, groups, Settings()).hosts] == [12]
+
+
+@pytest.mark.parametrize("state", [GONE, DRAINING])
+def test_a_slow_host_takes_a_replica_only_if_no_other_can(state) -> None:
+    hosts = machines(5)
+    hosts[3] = hosts[3]._replace(state=state, ready=state is DRAINING)
+    hosts[4] = hosts[4]._replace(slow=True, ready=False, burden=Burden.STRAINED, is_only_slow=True)
+    groups = {7: GroupView((1, 2, 3), leader=1), 8: GroupView((1, 2, 5), leader=2)}
+    assert plan(hosts, groups, Settings()).hosts == {7: (1, 2, 5)}
+    hosts[5] = hosts[5]._replace(room=0)
+    assert plan(hosts, groups, Settings()).hosts == {}, "that host is only busy"
+    hosts[5] = hosts[5]._replace(ready=False)
+    assert plan(hosts, groups, Settings()).hosts == {7: (1, 2, 4)}

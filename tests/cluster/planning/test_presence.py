@@ -11,7 +11,7 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.planning.layout import GroupView
 from multiraft.cluster.planning.planner import plan
-from multiraft.cluster.planning.presence import CLOSING, FILLING, STARTING, Presence, Report, report_s
+from multiraft.cluster.planning.presence import ALSO, CLOSING, FILLING, STARTING, Presence, Report, report_s
 from multiraft.cluster.planning.views import host_views, small_neighbours
 from multiraft.cluster.planning.writers import Writing
 from multiraft.status import SLOW_CPU, SLOW_DISK
@@ -306,3 +306,16 @@ def test_a_host_that_is_heard_and_never_reports_does_not_hold_up_all_plans() -> 
         assert presence.complete([1, 2], SETTINGS, now) == is_complete
     presence.hear(Report(1, None, (2, 3), {}), now)
     assert not presence.complete([1, 2, 3], SETTINGS, now), "one that has just come is awaited all the same"
+
+
+def test_a_slow_host_takes_repairs_unless_it_also_lacks_room() -> None:
+    clock = Clock([1, 2, 3])
+    filling = f"{FILLING}95 % full"
+    for number, said in enumerate((f"{SLOW_DISK}: very", f"{SLOW_DISK}: very{ALSO}{filling}", filling), 1):
+        clock.presence.hear(Report(number, said, (), {}), clock.now)
+    views = host_views(clock.hosts, clock.presence, clock.now).values()
+    assert [(view.slow, view.takes_repairs) for view in views] == [
+        (True, True),
+        (True, False),
+        (False, False),
+    ]
