@@ -7,7 +7,7 @@ would stop at the entry, or not answer. See `Replica.older_host`.
 from typing import Final
 
 PROTOCOL_OLDEST: Final = 1
-PROTOCOL_NEWEST: Final = 11
+PROTOCOL_NEWEST: Final = 12
 """The versions that this release speaks."""
 
 SPLITS_PROTOCOL: Final = 2
@@ -35,3 +35,4 @@ ROLL_CALL_PROTOCOL: Final = 10  # earlier hosts need links between all hosts
 RELAY_PROTOCOL: Final = 10  # learners of the directory group reach each other through its leader
 EXPORTS_PROTOCOL: Final = 10  # exporting a snapshot from another host
 PARENTS_PROTOCOL: Final = 11  # `Table.check_parents`
+APPLY_LAG_PROTOCOL: Final = 12  # slow state machines in a `Reading`

@@ -108,8 +108,9 @@ class QueryWaiter(TaskWaiter):
     def resolve(self, _: object) -> None:
         """The barrier is passed."""
         group = self._group
-        if group.machine.blocking:
-            group.host.run_query(group, self._request, _Answer(self))
+        host = group.host
+        if group.machine.blocking or host.query_s > host.query_s_max:
+            host.run_query(group, self._request, _Answer(self))
             return
         try:
             value = group.ask(self._request)
@@ -119,17 +120,22 @@ class QueryWaiter(TaskWaiter):
             super().resolve(value)
 
     def answer(self, value: object) -> None:
-        """The query, in another thread, returned `value`."""
+        """The query, later or in another thread, returned `value`."""
         super().resolve(value)
 
 
 class _Answer:
     """Waits for the query where `QueryWaiter` waited for its barrier."""
 
-    __slots__ = ("fail", "resolve")
+    __slots__ = ("_waiter", "fail", "resolve")
 
     def __init__(self, waiter: QueryWaiter) -> None:
         self.resolve, self.fail = waiter.answer, waiter.fail
+        self._waiter = waiter
+
+    @property
+    def listening(self) -> bool:
+        return self._waiter.listening
 
 
 class PendingCalls(dict[Waiter, bool]):

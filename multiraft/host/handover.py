@@ -15,8 +15,9 @@ import trio
 from multiraft.backoff import pause_after
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
+from multiraft.groups.succession import quickest
 from multiraft.host.farewell import Farewell
-from multiraft.liveness.leader_balance import LAG_ENTRIES_MAX, first_voter
+from multiraft.liveness.leader_balance import LAG_ENTRIES_MAX, next_leader
 from multiraft.raft.core import RaftRole
 from multiraft.types import GroupId, MemberId
 
@@ -53,7 +54,7 @@ async def transfer_all(host: HostState, farewell: Farewell) -> None:
 
 def has_lagging_target(group: Group) -> bool:
     """Whether the voter that should lead next is running, but not yet able to."""
-    first = first_voter(group, without=group.member_id)
+    first = next_leader(group, group.member_id)
     return first is not None and group.hears(first) and _heir(group, lambda _: False) != first
 
 
@@ -113,7 +114,8 @@ def _heir(group: Group, closes: Callable[[str], bool]) -> MemberId | None:
     ahead. Where several do, those of many groups are spread over them."""
     members, heirs = group.membership.members, group.successors()
     ready = {id_: match for id_, match in heirs.items() if not closes(members[id_].address)}
-    first = first_voter(group, without=group.member_id)
+    ready = {id_: ready[id_] for id_ in quickest(group, ready)}
+    first = next_leader(group, group.member_id)
     if first in ready and group.raft.last_index - ready[first] <= LAG_ENTRIES_MAX:
         return first
     return max(ready, key=ready.__getitem__, default=None)
@@ -124,4 +126,6 @@ def _next_voter(group: Group, turn: int, avoided: Container[str]) -> MemberId | 
     last = group.raft.last_index
     ready = sorted(id_ for id_, match in group.successors().items() if last - match <= LAG_ENTRIES_MAX)
     ready = [id_ for id_ in ready if group.membership.members[id_].address not in avoided]
+    if not turn:  # later turns try slow hosts too: the quick ones may have the same trouble
+        ready = quickest(group, ready)
     return ready[(group.id + turn) % len(ready)] if ready else None

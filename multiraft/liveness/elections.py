@@ -27,7 +27,7 @@ from typing import Final
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.interfaces import Random
-from multiraft.liveness.leader_balance import first_voter
+from multiraft.liveness.leader_balance import first_voter, next_leader, next_leaders
 from multiraft.liveness.steps import Steps
 from multiraft.messages import NO_MEMBER, Envelope, Hello, HostMessage, Lane, Message, MessageType
 from multiraft.peers.peer import Peer, pieces_of
@@ -130,7 +130,8 @@ class Elections:
         self._steps.moved(group)
 
     def _gives_way(self, group: Group) -> bool:
-        """Whether another member of the group is to stand first. Only asked for while many groups stand.
+        """Whether another member of the group is to stand first. So it is while many groups stand, or if
+        this host is slow. If the other cannot win, this member still stands later.
 
         When a host that led thousands of groups dies, all others notice at once. If they stood for its
         groups in any order, two would often stand for the same one and split its votes, for another timeout.
@@ -139,9 +140,12 @@ class Elections:
         raft = group.raft
         usual_max = 2 * self._election_ticks
         crowd = len(self._standing) + len(self._waiting)
-        if crowd < CROWD or not raft.leader or raft.election_timeout >= usual_max:
+        if raft.election_timeout >= usual_max:
             return False
-        if first_voter(group, without=raft.leader) == group.member_id:
+        if crowd >= CROWD and raft.leader:
+            if next_leader(group, raft.leader) == group.member_id:
+                return False
+        elif not self._host.delay_s or group.member_id in next_leaders(group, raft.leader):
             return False
         # This is twice as long as the other needs if all goes well. Standing too early would spoil its
         # election.
@@ -293,7 +297,7 @@ class Elections:
             self._host.count_beats(group)
             raft, leader = group.raft, group.raft.leader
             raft.leader_gone(leader, raft.term)
-            if first_voter(group, without=leader) == group.member_id:
+            if next_leader(group, leader) == group.member_id:
                 stands_at = raft.election_elapsed + max(soon, raft.quiet_ticks + 1)
                 raft.election_timeout = min(raft.election_timeout, stands_at)
             else:

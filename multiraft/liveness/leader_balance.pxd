@@ -11,4 +11,4 @@ cdef class LeaderBalance:
 
     cpdef leader_changed(self, Replica group, led)
 
-cpdef first_voter(Replica group, without=*)
+cpdef first_voter(Replica group)

@@ -32,7 +32,8 @@ from typing import Final
 
 from multiraft.backoff import Backoff
 from multiraft.groups.group import Group
-from multiraft.messages import FOLLOWED, NO_MEMBER, PINNED, PLACED, PLANNED, WELCOME, Message
+from multiraft.groups.succession import quickest
+from multiraft.messages import FOLLOWED, PINNED, PLACED, PLANNED, WELCOME, Message
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import REPLICATE
 from multiraft.types import GroupId, MemberId, Role, Term
@@ -192,8 +193,20 @@ def _has_backlog(group: Group) -> bool:
     )
 
 
-def first_voter(group: Group, without: MemberId = NO_MEMBER) -> MemberId | None:
-    """The voter that is to lead if nobody does, or if `without` is gone; None: the group has none."""
+def first_voter(group: Group) -> MemberId | None:
+    """The voter that is to lead if nobody does; None: the group has none."""
     members = group.membership.members.values()
-    voters = sorted([m.id for m in members if m.role is Role.VOTER and m.id != without])
+    voters = sorted([m.id for m in members if m.role is Role.VOTER])
+    return voters[group.id % len(voters)] if voters else None
+
+
+def next_leaders(group: Group, leader: MemberId) -> list[MemberId]:
+    """The voters that should lead if `leader` goes: not those on slow hosts, while there are others."""
+    members = group.membership.members.values()
+    return quickest(group, sorted([m.id for m in members if m.role is Role.VOTER and m.id != leader]))
+
+
+def next_leader(group: Group, leader: MemberId) -> MemberId | None:
+    """The first of `next_leaders` to try. It differs from group to group, and is the same on all hosts."""
+    voters = next_leaders(group, leader)
     return voters[group.id % len(voters)] if voters else None

@@ -1,32 +1,47 @@
 """Detects that this host is much slower than its peers, and moves leadership away from it.
 
-Each host judges itself, so this needs no planner, and any number of hosts can be slow. One whose syncs or
-timers take long tells the hosts that share a group with it, which answer with their own times. Otherwise
-nothing is sent. Earlier releases do not answer, and so never count as faster. Nothing here affects safety.
+Each host judges itself, so this needs no planner, and any number of hosts can be slow. One whose syncs,
+timers or state machines take long tells the hosts that share a group with it, which answer with their own
+times (readings.py). Otherwise nothing is sent. Earlier releases do not answer, and so never count as faster.
+Nothing here affects safety.
 """
 
 from __future__ import annotations
 
-import struct
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from math import inf
 from statistics import fmean, median
-from typing import Final, NamedTuple
+from typing import Final, Protocol
 
 from multiraft.backoff import Backoff
 from multiraft.environment import Totals
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
+from multiraft.liveness.apply_lag import ApplyLag
 from multiraft.liveness.leader_balance import LAG_ENTRIES_MAX, LeaderBalance
+from multiraft.liveness.readings import (
+    APPLY,
+    APPLY_SHARE_MIN,
+    BUSY_LATE_S,
+    CPU,
+    DISK,
+    LATE_S_MIN,
+    STARVED_CPU,
+    SYNC_S_MIN,
+    Reading,
+    applies_faster,
+    faster_peers,
+)
 from multiraft.liveness.stalls import transfer_targets
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
+from multiraft.protocols import APPLY_LAG_PROTOCOL
 from multiraft.raft.core import RaftRole
-from multiraft.status import SLOW_CPU, SLOW_DISK
-from multiraft.types import DIRECTORY, GroupId
+from multiraft.status import SLOW_APPLY, SLOW_DISK
+from multiraft.types import DIRECTORY, GroupId, Role
 
 ASK: Final = "slow"
 ANSWER: Final = "slow-answer"
@@ -36,19 +51,8 @@ SAMPLES: Final = 5
 SAMPLE_S_MAX: Final = 30.0
 """Older samples are dropped: an idle disk may have recovered."""
 HEARD_S_MAX: Final = 4.0
-SYNC_S_MIN: Final = 0.025
-LATE_S_MIN: Final = 0.05
-"""Less is not slow, however fast others are."""
-TIMES: Final = 5
-"""How many times as long it takes on a slow host as on a faster one."""
 SYNC_S_REPORTED: Final = 0.1
 """Such a disk is reported even if no other is faster."""
-STARVED_CPU: Final = 1 / 3
-STARVED_CPU_TIMES, STARVED_CPU_TIMES_BUSY = 1.25, 0.7
-"""A late host that uses more of a core, or so many times as much as a peer, is busy. Its work would follow
-its leaders to the next host. The second is for a peer that has no CPU to spare either."""
-BUSY_LATE_S: Final = 0.007
-"""A host whose timers are so late has no CPU to spare, however little it uses."""
 HOLD_S, HOLD_S_MAX = 30.0, 600.0
 """How long a host must be well before it leads again; twice as long after each relapse. With less to do, it
 may seem well too soon."""
@@ -56,53 +60,19 @@ RETRY_S, RETRY_S_MAX = 5.0, 300.0
 """Between two transfers of one group. Proposals wait for an election timeout if one fails."""
 GROUPS_TICK_MAX: Final = 64
 
-_READING: Final = struct.Struct(">fffI?Bf")
-
 log = get_logger("multiraft")
 
 
-class Reading(NamedTuple):
-    """What a host says of itself."""
+class Applies(Protocol):
+    """The work of the host's state machines (scheduler/apply.py). The counters only grow."""
 
-    sync_s: float
-    """Negative: it has not written lately."""
-    late_s: float
-    cpu: float
-    """Used by its process, as a fraction of a core."""
-    groups: int
-    leads_none: bool = False
-    """It is slow, or was lately."""
-    cause: int = 0
-    """Why it is slow now: `DISK`, `CPU`, or 0."""
-    cause_s: float = 0.0
+    inline_s: float
+    worker_s: float
 
+    @property
+    def entries(self) -> int: ...
 
-DISK, CPU = 1, 2
-
-
-def is_faster(peer: Reading, own: Reading) -> bool:
-    """Whether groups would be much better off with a leader on `peer`."""
-    times = STARVED_CPU_TIMES if peer.late_s < BUSY_LATE_S else STARVED_CPU_TIMES_BUSY
-    is_starved = own.late_s >= LATE_S_MIN and own.cpu < min(STARVED_CPU, times * peer.cpu)
-    has_slow_disk = own.sync_s >= SYNC_S_MIN and peer.sync_s >= 0
-    own_s = own.sync_s * has_slow_disk + own.late_s * is_starved
-    peer_s = max(peer.sync_s, 0.0) + peer.late_s * is_starved
-    # A busy peer with a fast disk is better too, unless its lateness costs more than the disk saves.
-    return not peer.leads_none and own_s > max(TIMES * peer_s, peer.late_s - own.late_s)
-
-
-def is_outlier(own: Reading, peers: list[Reading]) -> bool:
-    """Whether most peers are faster, and two at least: leaders gain nothing without a faster quorum."""
-    # Beside idle or nearly empty hosts, every busy one would be slow.
-    peers = [each for each in peers if each.groups >= own.groups / 10]
-    faster = sum(is_faster(each, own) for each in peers)
-    return faster >= 2 and 2 * faster > sum(each.sync_s >= 0 or is_faster(each, own) for each in peers)
-
-
-def _described(cause: int, seconds: float) -> str:
-    if cause == DISK:
-        return f"{SLOW_DISK}: a sync takes {1e3 * seconds:.0f} ms"
-    return f"{SLOW_CPU}: timers are {1e3 * seconds:.0f} ms late"
+    def unapplied(self) -> Iterable[Group]: ...
 
 
 class _Series:
@@ -138,7 +108,7 @@ class _Series:
 
 
 class Slowness:
-    """Maintains `HostState.slow`.
+    """Maintains `HostState.slow`, `delay_s` and `peer_delays_s`.
 
     Args:
         syncs: The durations of the log's writes.
@@ -150,6 +120,7 @@ class Slowness:
         host: HostState,
         questions: Questions,
         balance: LeaderBalance,
+        applies: Applies,
         syncs: Totals | None,
         cpu_clock: Callable[[], float],
     ) -> None:
@@ -157,11 +128,21 @@ class Slowness:
         self._syncs, self._cpu_clock = syncs, cpu_clock
         self._wakes, self._late_s = 0, 0.0
         self._sync, self._late = _Series(), _Series()
+        self._starved = _Series()
+        """The part of `_late` that state machines in the host's thread do not explain."""
+        self._applies, self._lag = applies, ApplyLag()
+        self._entry, self._apply_s = _Series(), 0.0
+        self._apply_shares = deque([0.0] * SAMPLES, maxlen=SAMPLES)
+        self._lags_s = deque([0.0] * SAMPLES, maxlen=SAMPLES)
+        self._costliest: GroupId | None = None
+        """The group that is furthest behind, or else took longest to apply."""
         self._looked = host.clock.now(), cpu_clock()
         self._cpu: deque[float] = deque(maxlen=SAMPLES)
         self._own = Reading(0.0, 0.0, 0.0, 0)
         self._asked_at = -inf
         self._heard: dict[str, tuple[Reading, float]] = {}
+        self._peer_lags_s: dict[str, deque[float]] = {}
+        """Of each host in `_heard`, its last reports."""
         self._hold = Backoff(HOLD_S, HOLD_S_MAX, reset_after=HOLD_S_MAX)
         self._hold_s = 0.0
         self._still_slow_s = inf
@@ -186,52 +167,101 @@ class Slowness:
         if now >= self._looked[0] + LOOK_S:
             self._measure(now)
             self._judge(now)
-            if self._own.sync_s >= SYNC_S_MIN or self._own.late_s >= LATE_S_MIN or self._host.slow:
-                self._asked_at, body = now, self._encoded()
+            own, told = self._own, self._told()
+            # A delay that has just ended is told too.
+            is_delayed = bool(told.delay_s or self._host.delay_s)
+            self._host.delay_s = told.delay_s
+            takes_long = own.sync_s >= SYNC_S_MIN or own.late_s >= LATE_S_MIN
+            if is_delayed or takes_long or own.apply_share >= APPLY_SHARE_MIN:
+                self._asked_at = now
                 for peer in self._questions.neighbours():
                     if peer.is_heard:
-                        self._questions.tell(peer.address, ASK, body)
+                        self._tell(peer.address, peer.protocol, ASK, told)
         for _ in range(min(len(self._round), GROUPS_TICK_MAX)):
             self._transfer(self._round.pop(), now)
 
     def slow_hosts(self, address: str) -> dict[str, str]:
         """See `HostHealth.slow_hosts`. `address`: this host's."""
-        readings = {at: reading for at, (reading, _) in self._heard.items()} | {address: self._own}
-        return {
-            at: _described(each.cause, each.cause_s) for at, each in sorted(readings.items()) if each.cause
-        }
+        readings = {at: reading for at, (reading, _) in self._heard.items()} | {address: self._told()}
+        return {at: each.reason for at, each in sorted(readings.items()) if each.cause}
 
     def _measure(self, now: float) -> None:
+        host = self._host
         (since, cpu_s), self._looked = self._looked, (now, self._cpu_clock())
         self._cpu.append((self._looked[1] - cpu_s) / (now - since))
         if self._syncs is not None:
             self._sync.look(now, self._syncs.count, self._syncs.total_s)
         self._late.look(now, self._wakes, self._late_s)
-        self._own = Reading(self._sync.least, self._late.least, fmean(self._cpu), len(self._host.groups))
-        self._heard = {address: each for address, each in self._heard.items() if now < each[1]}
+        self._starved.look(now, self._wakes, self._late_s - host.query_s - self._applies.inline_s)
+        self._measure_applies(now, now - since)
+        self._own = Reading(
+            sync_s=self._sync.least,
+            late_s=max(0.0, self._starved.least),
+            cpu=fmean(self._cpu),
+            groups=len(host.groups),
+            lag_s=min(self._lags_s),
+            apply_share=fmean(self._apply_shares),
+            entry_s=self._entry.least,
+        )
+        for address in [address for address, (_, until) in self._heard.items() if now >= until]:
+            del self._heard[address], self._peer_lags_s[address]
+            host.peer_delays_s.pop(address, None)
+
+    def _measure_applies(self, now: float, elapsed_s: float) -> None:
+        applies, costs = self._applies, self._host.tally.recent_apply_s
+        before_s, self._apply_s = self._apply_s, applies.inline_s + applies.worker_s
+        self._apply_shares.append((self._apply_s - before_s) / elapsed_s)
+        self._entry.look(now, applies.entries, self._apply_s)
+        lag_s, lagging = self._lag.look(now, applies.unapplied())
+        self._lags_s.append(lag_s)
+        self._costliest = max(costs, key=costs.__getitem__, default=None) if lagging is None else lagging.id
+        costs.clear()
+
+    def _applying_faster(self) -> set[str]:
+        """The peers whose state machines do much better. Empty unless most do that have the costliest group.
+
+        Hosts without that group say nothing of whether it is as costly everywhere.
+        """
+        own, compared = self._own, set(self._heard)
+        if self._applies.inline_s > self._applies.worker_s:
+            own = own._replace(cpu=0.0)  # only workers are slowed by the host's other work
+        if self._costliest is not None and (group := self._host.groups.get(self._costliest)) is not None:
+            voters = {each.id for each in group.membership.members.values() if each.role is Role.VOTER}
+            compared &= {peer.address for id_, peer in group.routes.items() if id_ in voters}
+            if group.catching_up:
+                own = own._replace(lag_s=min(own.lag_s, LOOK_S))  # after a restart, only a higher cost counts
+        # A peer that has worked off the same backlog a moment earlier is not faster.
+        peers = {at: each._replace(lag_s=max(self._peer_lags_s[at])) for at, (each, _) in self._heard.items()}
+        faster = {at for at, each in peers.items() if applies_faster(each, own)}
+        return faster if 2 * len(faster & compared) > len(compared) else set()
 
     def _judge(self, now: float) -> None:
         host, own = self._host, self._own
-        is_slow = is_outlier(own, [reading for reading, _ in self._heard.values()])
+        self._faster = faster_peers(own, {at: each for at, (each, _) in self._heard.items()})
+        is_slow = bool(self._faster)
+        # This comes first: syncs also seem to take long while state machines block the host's thread.
+        if faster := self._applying_faster():
+            is_slow, self._faster = True, faster
+            own = self._own = own._replace(cause=APPLY, cause_s=self._entry.typical)
         # Syncs also seem to take long while a process gets no CPU.
-        if is_slow and own.cpu < STARVED_CPU and own.late_s >= max(LATE_S_MIN, own.sync_s):
+        elif is_slow and own.cpu < STARVED_CPU and own.late_s >= max(LATE_S_MIN, own.sync_s):
             own = self._own = own._replace(cause=CPU, cause_s=self._late.typical)
         elif is_slow or own.sync_s >= SYNC_S_REPORTED:
             own = self._own = own._replace(cause=DISK, cause_s=self._sync.typical)
         if is_slow:
-            reason = _described(own.cause, own.cause_s)
+            reason = self._told().reason
             if host.slow is None:
                 self._hold_s = self._hold.failed(now)
                 log.warning("this host is much slower than its peers", reason=reason)
             host.slow, self._still_slow_s = reason, max(SYNC_S_MIN, own.sync_s / 2)
-        if is_slow or own.sync_s >= self._still_slow_s:
+        is_still_behind = own.lag_s > 0 and (host.slow or "").startswith(SLOW_APPLY)
+        if is_slow or is_still_behind or own.sync_s >= self._still_slow_s:
             self._hold.until = now + self._hold_s
         elif host.slow is not None and (now >= self._hold.until or self._is_needed(host.slow)):
             host.slow, self._still_slow_s = None, inf
             self._balance.ask_now()
             self._retries.clear()
             log.warning("this host is no longer slow")
-        self._faster = {at for at, (each, _) in self._heard.items() if is_slow and is_faster(each, own)}
         # Without forwarding, the old leader's clients would fail.
         if self._faster and not self._round and host.config.balance_leaders and host.config.forward_proposals:
             self._round = list(host.leading)
@@ -252,7 +282,10 @@ class Slowness:
         # The planner names the directory group's leader by the same call as an operator does.
         if group.id != DIRECTORY and self._balance.is_pinned(group):
             return
-        targets = transfer_targets(group, self._faster, LAG_ENTRIES_MAX)
+        if self._own.cause == APPLY:  # the log here is quick, so the new leader may need it for its quorum
+            targets = sorted(id_ for id_ in group.successors() if group.routes[id_].address in self._faster)
+        else:
+            targets = transfer_targets(group, self._faster, LAG_ENTRIES_MAX)
         targets = [each for each in targets if raft.last_index - raft.progress[each].match <= LAG_ENTRIES_MAX]
         if not targets:
             return
@@ -262,14 +295,30 @@ class Slowness:
             self._host.mark_dirty(group)
             retry.failed(now)
 
-    def _encoded(self) -> bytes:
-        typical = self._own._replace(sync_s=self._sync.typical, late_s=max(0.0, self._late.typical))
-        return _READING.pack(*typical._replace(leads_none=self._host.slow is not None))
+    def _told(self) -> Reading:
+        """What this host says of itself; see `_Series.typical`."""
+        return self._own._replace(
+            sync_s=self._sync.typical,
+            late_s=max(0.0, self._late.typical),
+            leads_none=self._host.slow is not None,
+            lag_s=self._lags_s[-1],
+            entry_s=self._entry.typical,
+        )
+
+    def _tell(self, address: str, protocol: int, topic: str, told: Reading) -> None:
+        if told.cause == APPLY and protocol < APPLY_LAG_PROTOCOL:
+            told = told._replace(cause=0)  # that host would report a slow CPU
+        self._questions.tell(address, topic, told.encode())
 
     def _hear(self, asks: bool, peer: Hello, body: bytes) -> None:
-        if len(body) < _READING.size:
+        if (reading := Reading.decode(body)) is None:
             return
         now = self._host.clock.now()
-        self._heard[peer.address] = Reading(*_READING.unpack_from(body)), now + HEARD_S_MAX
+        self._heard[peer.address] = reading, now + HEARD_S_MAX
+        self._peer_lags_s.setdefault(peer.address, deque(maxlen=SAMPLES)).append(reading.lag_s)
+        if reading.delay_s > 0:
+            self._host.peer_delays_s[peer.address] = reading.delay_s
+        else:
+            self._host.peer_delays_s.pop(peer.address, None)
         if asks and now > self._asked_at + 2 * LOOK_S:  # otherwise its own question is the answer
-            self._questions.tell(peer.address, ANSWER, self._encoded())
+            self._tell(peer.address, peer.newest, ANSWER, self._told())

@@ -16,6 +16,7 @@ from multiraft.errors import StorageFailed
 from multiraft.groups.group import Group
 from multiraft.groups.guard import SLOW_S
 from multiraft.groups.host_state import HostState
+from multiraft.groups.succession import quickest
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
@@ -190,5 +191,6 @@ def transfer_targets(group: Group, among: Container[str] | None = None, lag: int
     ):
         return []
     matches = {id_: match for id_, match in group.successors().items() if id_ in healthy}
+    matches = {id_: matches[id_] for id_ in quickest(group, matches)}
     furthest = max(matches.values(), default=0)
     return sorted(id_ for id_, match in matches.items() if match >= furthest - lag)

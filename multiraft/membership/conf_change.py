@@ -14,6 +14,7 @@ from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import Change, Membership
+from multiraft.groups.succession import best_successor
 from multiraft.groups.tail import Tail
 from multiraft.liveness.steps import Steps
 from multiraft.membership.removal import Removals
@@ -153,4 +154,4 @@ def _hand_to_new_voter(group: Group, voted: Container[MemberId], learners: Conta
             and group.hears(id_)
         }
         if heirs:
-            raft.transfer_leadership(max(heirs, key=heirs.__getitem__))
+            raft.transfer_leadership(best_successor(group, heirs))

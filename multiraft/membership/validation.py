@@ -14,6 +14,7 @@ import enum
 from multiraft.errors import LaterVersion, MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.groups.members import UNDER_WAY, Change
+from multiraft.groups.succession import best_successor
 from multiraft.messages import ConfChange
 
 
@@ -52,6 +53,6 @@ def judge(group: Group, payload: bytes, *, may_hand_over: bool) -> Verdict | str
     if may_hand_over and change.resigns(group.member_id):
         heirs = {id_: match for id_, match in group.successors().items() if not change.resigns(id_)}
         if heirs:
-            raft.transfer_leadership(max(heirs, key=heirs.__getitem__))
+            raft.transfer_leadership(best_successor(group, heirs))
             return Verdict.HAND_OVER
     return Verdict.TAKE

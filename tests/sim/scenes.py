@@ -12,7 +12,7 @@ import pytest
 
 from multiraft.errors import GroupNotFound
 from multiraft.liveness import session_changes
-from multiraft.liveness.leader_balance import first_voter
+from multiraft.liveness.leader_balance import next_leader
 from multiraft.messages import PLACED, Lane, Message, MessageType
 from multiraft.testing.simulator.world import Violation
 from tests.sim import state_rules
@@ -285,7 +285,7 @@ def who_is_not_first_in_turn_waits_no_longer_than_ever() -> None:
     and led none of them."""
     stage = Stage()
     a, b, c = stage.cast()
-    turn = first_voter(stage.group(b), without=stage.group(a).member_id)
+    turn = next_leader(stage.group(b), stage.group(a).member_id)
     first, other = (b, c) if stage.group(b).member_id == turn else (c, b)
     stage.part(a, first)
     stage.write(a)

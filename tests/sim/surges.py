@@ -122,7 +122,8 @@ class EngineHost(Costly, NodeProcess):
     @asynccontextmanager
     async def _running(self, host, _):
         members = [Member(each.number, each.address) for each in self.fleet.hosts]
-        await host.create_groups({1: members, 2: members})
+        if not host.groups:
+            await host.create_groups({1: members, 2: members})
         yield host
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from multiraft.liveness import slowness
+from multiraft.liveness import readings, slowness
 from multiraft.testing.simulator.world import Violation
 from tests.sim.cluster import Cluster
 from tests.sim.mutants import replaced
@@ -108,10 +108,10 @@ def test_busy_peers_get_a_recovered_host_back_at_once_but_not_after_a_relapse():
 
 
 def test_a_backlog_is_no_slow_cpu_where_all_hosts_are_throttled():
-    own, peer = slowness.Reading(0.001, 0.15, 0.25, 12), slowness.Reading(0.001, 0.01, 0.24, 12)
-    assert not slowness.is_faster(peer, own)
-    assert not slowness.is_faster(peer._replace(late_s=0.001, cpu=0.15), own)
-    assert slowness.is_faster(peer._replace(cpu=0.9), own)
+    own, peer = readings.Reading(0.001, 0.15, 0.25, 12), readings.Reading(0.001, 0.01, 0.24, 12)
+    assert not readings.is_faster(peer, own)
+    assert not readings.is_faster(peer._replace(late_s=0.001, cpu=0.15), own)
+    assert readings.is_faster(peer._replace(cpu=0.9), own)
 
 
 @pytest.mark.parametrize(("hosts", "slow"), [(3, 3), (3, 2), (5, 3)])
@@ -196,24 +196,24 @@ def test_hosts_of_an_earlier_release_do_not_count_as_faster():
 @pytest.mark.parametrize("seed", range(3))
 def test_invariants_hold_and_service_returns_with_a_slow_host_among_other_faults(seed, caplog):
     plan = attrs.evolve(draw_plan(seed), faults=("break", "transfer"), hosts=3, sync_s=0.002, fault_s=10.0)
-    cluster = Cluster(plan)
+    cluster = Cluster(attrs.evolve(plan, change_every_s=0.0))  # or the slow host may lose its groups
     cluster.hosts[0].disk_factor = 50
     cluster.run()  # raises Violation
     assert "much slower than its peers" in caplog.text
 
 
 def test_busy_hosts_are_not_slow_beside_idle_or_empty_ones():
-    busy, quick = slowness.Reading(0.3, 0.0, 0.5, 100), slowness.Reading(0.001, 0.0, 0.5, 100)
-    assert slowness.is_outlier(busy, [quick] * 3 + [busy] * 2)
-    assert not slowness.is_outlier(busy, [quick._replace(groups=1)] * 3 + [busy] * 2)
-    assert not slowness.is_outlier(busy, [quick._replace(sync_s=-1.0)] * 3 + [busy] * 2)
+    busy, quick = readings.Reading(0.3, 0.0, 0.5, 100), readings.Reading(0.001, 0.0, 0.5, 100)
+    assert readings.is_outlier(busy, [quick] * 3 + [busy] * 2)
+    assert not readings.is_outlier(busy, [quick._replace(groups=1)] * 3 + [busy] * 2)
+    assert not readings.is_outlier(busy, [quick._replace(sync_s=-1.0)] * 3 + [busy] * 2)
 
 
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "scene"),
     [
         (
-            slowness,
+            readings,
             "is_faster",
             lambda _, own: own.sync_s > 0.1,
             lambda: test_nothing_moves_without_a_faster_quorum(3, 3),
