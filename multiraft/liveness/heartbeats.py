@@ -95,8 +95,7 @@ class Heartbeats:
                     self._attachments.heard(group, host)
             else:
                 # Not from the leader we follow: the full rules decide what that means.
-                self._steps.step(group, Message(MessageType.HEARTBEAT, to, sender, term, commit=commit))
-                self._host.mark_dirty(group)
+                self._steps.hear(host, group, Message(MessageType.HEARTBEAT, to, sender, term, commit=commit))
 
     def hear_acks(self, host: Hello, rows: list[int]) -> None:
         """Another host's answers to our beats."""

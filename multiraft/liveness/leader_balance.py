@@ -46,6 +46,8 @@ CALM: Final = 8
 ASKS_TICK: Final = 10
 """A tenth of a core, at a millisecond for each change of leaders and ten ticks a second."""
 ASKS_MAX: Final = 3
+LAGGING_MAX: Final = 8
+"""Groups that may lack entries while their host asks. One that is stuck must not keep all leaders away."""
 LAG_ENTRIES_MAX: Final = 256
 """Entries that the next leader may lack. It gets them before it leads, and proposals wait meanwhile."""
 
@@ -122,7 +124,7 @@ class LeaderBalance:
         self._ticks += 1
         if not self._missed or self._ticks < self._settled_at:
             return []
-        if not self._round and not any(map(_has_backlog, self._ours)):
+        if not self._round and not self._is_catching_up():
             self._round = list(self._missed)
         asking = []
         for _ in range(min(ASKS_TICK, len(self._round))):
@@ -138,6 +140,10 @@ class LeaderBalance:
         if not self._round:
             self._settled_at = self._ticks + self._backoff.first // 2  # the next round
         return asking
+
+    def _is_catching_up(self) -> bool:
+        """Whether the writes of new leaders would wait behind backlogs, in a thread or on the links."""
+        return any(map(_has_backlog, self._ours)) or sum(map(_lacks_entries, self._ours)) > LAGGING_MAX
 
     # --- giving --------------------------------------------------------------------------------
 
@@ -191,6 +197,11 @@ def _has_backlog(group: Group) -> bool:
         and group.raft.log.committed > group.applied + group.piece_entries
         and not (group.failed or group.restoring or group.host.pool.takes(group.machine))
     )
+
+
+def _lacks_entries(group: Group) -> bool:
+    raft = group.raft
+    return group.failed is None and bool(raft.leader) and raft.log.last_index < raft.heard_commit
 
 
 def first_voter(group: Group) -> MemberId | None:

@@ -31,6 +31,8 @@ GROUP_WEIGHT_MIN: Final = WINDOW_WEIGHT // 1024
 """Bounds the backlogs that each pass checks."""
 GROUP_WEIGHT_MAX: Final = WINDOW_WEIGHT // 4
 """So that one large backlog does not hold up all others."""
+YIELD_TIMES: Final = 3
+"""A busy host gives its other work this multiple of the time that it took to read backlogs."""
 
 Follower = tuple[Group, MemberId]
 
@@ -71,6 +73,8 @@ class CatchUp:
         self._host = host
         self.queues: dict[Peer, _Queue] = {}
         """Empty while no follower is catching up."""
+        self.yields_until = 0.0
+        """Until then other work goes first. A write needs several passes, and each would start a backlog."""
 
     def holds(self, group: Group, peer: Peer, answer: Message) -> bool:
         """Whether a follower's answer to an append has to wait. Only its latest answer is kept."""
@@ -96,6 +100,7 @@ class CatchUp:
         Returns whether more could start now.
         """
         host, has_more = self._host, False
+        began = host.clock.now()
         for peer, queue in [*self.queues.items()]:
             queue.window = {key: each for key, each in queue.window.items() if each.is_in_flight(host.ticks)}
             room = WINDOW_WEIGHT - sum(each.weight for each in queue.window.values())
@@ -109,6 +114,8 @@ class CatchUp:
                     break
             if not queue.waiting and not queue.window:
                 del self.queues[peer]
+        now = host.clock.now()
+        self.yields_until = now + YIELD_TIMES * (now - began)
         return has_more
 
     def _start(self, group: Group, member: MemberId, steps: Steps) -> _Backlog | None:

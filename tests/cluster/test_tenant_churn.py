@@ -18,11 +18,11 @@ TENANTS = 12
 COMPUTED = (property, cached_property)
 
 
-def mentions(groups):
+def mentions(groups, earlier):
     """How often the containers of the engine's objects name these groups, by attribute."""
     gc.collect()
-    found = Counter()
-    for owner in gc.get_objects():
+    found, skipped = Counter(), {*map(id, earlier)}
+    for owner in (each for each in gc.get_objects() if id(each) not in skipped):
         module = str(type(owner).__module__)
         if not module.startswith("multiraft.") or module.startswith("multiraft.testing."):
             continue
@@ -40,6 +40,7 @@ def mentions(groups):
 @simulated
 async def test_only_the_table_remembers_dropped_ranges(fleet, monkeypatch, count, threads):
     monkeypatch.setattr(witnesses, "RECALLED_MAX", 1)
+    earlier = gc.get_objects()  # what other tests have left may name the same ids
     hosts, groups = await start(fleet, count, machine_threads=threads), set()
     await hosts[0].node.create_range(b"live", b"live\0")
     for key in (b"%d" % number for number in range(TENANTS)):
@@ -50,7 +51,7 @@ async def test_only_the_table_remembers_dropped_ranges(fleet, monkeypatch, count
             await host.node.query(b"live", b"k")
         await hosts[-1].node.drop_range(key)
     await trio.sleep(60)  # load averages decay
-    assert mentions(groups) == {("Witnesses", "_recalled"): min(count, 3)}
+    assert mentions(groups, earlier) == {("Witnesses", "_recalled"): min(count, 3)}
     for host in hosts:
         assert host.node.router.table.allocation.dropped == groups
         assert host.node.router.ranges.cached(b"live")

@@ -295,9 +295,9 @@ def test_a_full_window_is_not_sent_into() -> None:
     core = make_leader(max_inflight_messages=1, **OPTIONS).core
     assert lead(core, placed(core, b"1")) == [2, 3]
     assert lead(core, placed(core, b"2")) == []
-    # A heartbeat's answer lets one append through, but not into a full window.
+    # Nor does a heartbeat's answer open it.
     core.step(Message(MessageType.HEARTBEAT_RESP, core.id, 2, core.term))
-    assert lead(core, placed(core, b"3")) is None
+    assert lead(core, placed(core, b"3")) == []
 
 
 def test_a_leader_that_hands_over_leads_nothing_more() -> None:
