@@ -5,6 +5,7 @@
 #   make demo-full  compiled: hosts join, die and leave                        (ARGS="--groups 500")
 #   make build    compiles what was edited; test and bench do so too           (CONTRIBUTING.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
+#   make presubmit  about ten minutes of checks and tests, before each submission
 #   make test-all every test: make test, then make test-long                   (tests/README.md)
 #   make test-stressed  the tests on the real clock, beside busy loops and with pauses
 #   make check    style, types, and who may import whom
@@ -42,7 +43,7 @@ INSTALL := MULTIRAFT_BUILD=$$($(IS_COMPILED) || echo python) $(PIP) --no-build-i
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: build demo demo-full test test-long test-busy test-timing test-plain test-all
-.PHONY: test-mutants test-stressed check model nemesis bench figures plots docs clean
+.PHONY: presubmit costs test-mutants test-stressed check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 build: $(STAMP)
@@ -95,6 +96,23 @@ test-mutants: build
 
 test-stressed: build
 	codes=; $(STRESSED); $(VERDICT)
+
+VIRTUAL := not (timing or release or mutants or build_script)
+SIMULATORS := "" --clusters --store --database --lost-disk --calls --tenants
+# On real hosts: the public surface and the data of all releases, a rolling upgrade, and a kill.
+PROMISES := $(addprefix tests/formats/test_,releases.py database.py served.py sql.py rolling.py) tests/processes/test_kill.py
+
+presubmit: check docs build
+	codes=; $(call RUN,$(JOBS),not full or ($(VIRTUAL) and not (costly or plain))); \
+		MULTIRAFT_BUILD=python $(call RUN,$(JOBS),plain and $(VIRTUAL) and not costly); $(VERDICT)
+	for each in $(SIMULATORS); do $(BIN)/python -m tests.sim $$each --seeds 4 || exit; done
+	$(MAKE) test-timing WITHOUT=release ARGS="$(PROMISES)"
+
+costs: ARGS = --costs-file build/costs.tsv
+costs: build
+	mkdir -p build && rm -f build/costs.tsv
+	codes=; $(call RUN,$(JOBS),$(VIRTUAL) and not plain); $(VERDICT)
+	awk -F'\t' '$$1 > 2 {print $$3}' build/costs.tsv | LC_ALL=C sort >tests/costly.txt
 
 check: $(STAMP)
 	$(BIN)/ruff check .

@@ -13,6 +13,8 @@ from tests import steady
 TESTS = Path(__file__).parent
 IN_BOTH_BUILDS = ("storage", "transport/test_wire.py", "test_native.py", "test_cbor.py")
 """Where the compiled build has code of its own, or stored and transmitted bytes are made."""
+COSTLY = {*(TESTS / "costly.txt").read_text().splitlines()}
+"""Tests on virtual time that `make presubmit` leaves out. `make costs` measures them."""
 PROCESS_MODULES = {"subprocess", "multiprocessing", "playwright"}
 PROCESS_HELPERS = ("tests.processes.", "tests.field.", "tests.cli.helpers", "tests.served.hosts")
 
@@ -69,6 +71,8 @@ def assign(item):
         marks.add("full")
     if place.startswith(IN_BOTH_BUILDS) and "slow" not in marks:
         marks.add("both")
+    if item.nodeid in COSTLY:
+        marks.add("costly")
     for name in marks - given:
         item.add_marker(name)
     if COMPILED and "plain" in marks:
