@@ -119,6 +119,9 @@ class OldObjects(Heap):
     A full collection includes the frozen objects. Python cannot tell whose they are, so in a program that has
     frozen some itself, only removed groups are ever unfrozen, and nothing more is frozen.
 
+    The program's own `gc.collect()` skips frozen objects. A function in `gc.callbacks` cannot help with that:
+    signal handlers would often run inside it, and Python ignores what it raises, even `KeyboardInterrupt`.
+
     Attributes:
         leaving: The objects of removed groups, with the time from which the removal has let go of them,
             and the identity of their host.
@@ -126,7 +129,7 @@ class OldObjects(Heap):
 
     def __init__(self) -> None:
         self.leaving: deque[tuple[float, tuple[object, ...], int]] = deque()
-        self.is_frozen = self._may_freeze = self._is_collecting = False
+        self.is_frozen = self._may_freeze = False
         self._groups = self._unfrozen_groups = self._lost_groups = 0
         self._blocks = self._resident = 0
         """The heap's size after the last full collection. New groups add to its blocks."""
@@ -144,15 +147,12 @@ class OldObjects(Heap):
             self._block_s, self._factor = BLOCK_S, FACTOR_FIRST
         elif self._blocks and _collects():
             self.collect_all_if_due()  # now the pause delays no election
-        gc.callbacks.append(self._on_collection)
 
     def forked(self) -> None:
         """In the child, no thread would release the lock."""
         self._lock = threading.RLock()
 
     def close(self) -> None:
-        with suppress(ValueError):
-            gc.callbacks.remove(self._on_collection)
         self._thaw()
         self._may_freeze, self._mark = False, []
         self.leaving.clear()
@@ -165,13 +165,6 @@ class OldObjects(Heap):
         elif self._may_freeze:
             self._may_freeze = gc.get_freeze_count() <= OWN_FROZEN_OBJECTS
         return self._may_freeze
-
-    def _on_collection(self, phase: str, info: dict[str, int]) -> None:
-        """The program's own `gc.collect()` frees everything, as it would without a host."""
-        if phase == "start" and info["generation"] == 2 and not self._is_collecting:
-            is_automatic = gc.isenabled() and 0 < gc.get_threshold()[0] < gc.get_count()[0]
-            if not is_automatic:
-                self._thaw()
 
     def _thaw(self) -> None:
         with self._lock:
@@ -206,11 +199,7 @@ class OldObjects(Heap):
             if not self.is_frozen:
                 self._freeze()
             return
-        self._is_collecting = True
-        try:
-            gc.collect()
-        finally:
-            self._is_collecting = False
+        gc.collect()
         if count_unfrozen() > UNFROZEN_OBJECTS:
             self._freeze()
 

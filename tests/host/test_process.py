@@ -235,10 +235,11 @@ def test_a_large_heap_is_collected_only_on_a_sign_of_garbage_or_after_hours(host
 
 
 @pytest.mark.slow
-def test_the_programs_own_collection_frees_frozen_cycles(host):
+def test_the_program_can_unfreeze_and_collect_old_cycles(host):
     freed = weakref.ref(cycle := Node())
     host.run()
     del cycle
+    gc.unfreeze()
     gc.collect()
     assert freed() is None
     host.run()
@@ -292,6 +293,13 @@ def test_thresholds_that_the_program_sets_meanwhile_stay(threshold):
     assert chosen == threshold
 
 
+async def test_a_host_runs_no_code_inside_collections(tmp_path):
+    """A signal's handler would run there too, and Python would ignore its `KeyboardInterrupt`."""
+    before = [*gc.callbacks]
+    async with open_host(config(tmp_path), lambda _: Tally()):
+        assert gc.callbacks == before
+
+
 class Slotted:
     __slots__ = ("parts",)
 
@@ -305,6 +313,7 @@ async def test_an_idle_log_keeps_no_removed_group_alive(tmp_path):
         with trio.fail_after(20):
             while freed() is not None:
                 await trio.sleep(0.3)
+                gc.unfreeze()
                 gc.collect()
 
 
