@@ -24,6 +24,7 @@ import attrs
 from multiraft.errors import ConfigError
 from multiraft.label import FILE, MACHINES, Label, read_label, write_label
 from multiraft.runtime import system
+from multiraft.runtime.forks import Descriptor, close_on_fork
 from multiraft.runtime.text_files import read_text
 from multiraft.types import KeyRange
 
@@ -212,10 +213,10 @@ class BackupWriter:
     """
 
     def __init__(self, folder: Path, *, shared: bool = False, wait: bool = True) -> None:
-        self.folder, self._lock = folder, os.open(folder, os.O_RDONLY)
+        self.folder, self._lock = folder, close_on_fork(Descriptor(os.open(folder, os.O_RDONLY)))
         mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
         try:
-            fcntl.flock(self._lock, mode if wait else mode | fcntl.LOCK_NB)
+            fcntl.flock(self._lock.number, mode if wait else mode | fcntl.LOCK_NB)
         except BlockingIOError:
             self.close()
             raise
@@ -223,7 +224,7 @@ class BackupWriter:
             pass  # network file systems may not lock directories; a manifest's digests reveal a collision
 
     def close(self) -> None:
-        os.close(self._lock)
+        self._lock.close()
 
     def discard(self, files: Iterable[Path]) -> None:
         """Remove the files and the label that an interrupted consistent backup has left."""

@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from multiraft.errors import NO_ROOM, DataDirInUse, StorageFailed, StorageFull
 from multiraft.interfaces import Files
 from multiraft.runtime import system
+from multiraft.runtime.forks import Descriptor, close_on_fork
 
 __all__ = ["OsFile", "OsFiles", "size_of", "storage_error"]
 
@@ -29,6 +30,7 @@ _held: set[str] = set()
 _locked: dict[str, tuple[int, int]] = {}
 """Device and inode of each, by the path that was given."""
 _held_guard = threading.Lock()
+os.register_at_fork(after_in_child=_held.clear)
 
 
 def storage_error(error: BaseException, doing: str) -> StorageFailed:
@@ -201,32 +203,27 @@ class OsFiles:
         with _held_guard:
             if path in _held:
                 raise DataDirInUse(f"{path} is held by another open host of this process")
-            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            file = close_on_fork(Descriptor(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)))
             try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(file.number, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                os.close(fd)
+                file.close()
                 raise DataDirInUse(f"{path} is held by another process") from None
             except OSError as error:
-                os.close(fd)
+                file.close()
                 raise _lacking(
                     error, path, "lock files, so two hosts could write to one directory"
                 ) from error
             _held.add(path)
-            _locked[given] = _place(os.fstat(fd))
-
-        held, owner = True, os.getpid()
+            _locked[given] = _place(os.fstat(file.number))
 
         def unlock() -> None:
-            nonlocal held
             with _held_guard:
-                if held:
-                    held = False
+                if file.number >= 0:
                     _held.discard(path)
                     _locked.pop(given, None)
-                    if os.getpid() == owner:  # closing is not enough while a forked child has the descriptor
-                        with suppress(OSError):
-                            fcntl.flock(fd, fcntl.LOCK_UN)
-                    os.close(fd)
+                    with suppress(OSError):  # a child that was just forked may still have the descriptor
+                        fcntl.flock(file.number, fcntl.LOCK_UN)
+                    file.close()
 
         return unlock

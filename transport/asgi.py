@@ -35,6 +35,7 @@ from hypercorn.utils import wrap_app
 from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.runtime.exception_groups import bare
+from multiraft.runtime.forks import close_on_fork
 from multiraft.transport.accepted import AcceptedStream, UnreadStream
 from multiraft.transport.app import Body
 from multiraft.transport.entrance import Entrance, Stream
@@ -179,7 +180,7 @@ class HttpServer:
             # What trio is given it closes, and the system then resets connections that it has let in already.
             copies = [socket.socket(fileno=os.dup(each.socket.fileno())) for each in listeners]
             for copy in copies:
-                stack.enter_context(copy)
+                stack.enter_context(close_on_fork(copy))
             with scope:
                 await trio.serve_listeners(self._serve_one, listeners, handler_nursery=nursery)
             for copy in copies:
@@ -211,6 +212,7 @@ class HttpServer:
             await self._idle.wait()
 
     async def _serve_one(self, raw: trio.SocketStream) -> None:
+        close_on_fork(raw.socket)
         try:
             if (visit := self._visits.enter(raw)) is not None:
                 try:

@@ -30,6 +30,7 @@ from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.runtime import system
+from multiraft.runtime.forks import close_on_fork
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.frames import FrameSplitter, WireError
@@ -96,6 +97,7 @@ class Dialed:
     async def __call__(self, step: str, told: Mapping[str, Any]) -> None:
         if step in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
             self.connection = told["return_value"]
+            close_on_fork(told["return_value"].get_extra_info("socket"))
             with suppress(OSError):  # it is broken already
                 self.ip = self.ip or told["return_value"].get_extra_info("server_addr")[0]
         elif step == "http2.send_connection_init.complete" and self.transport is not None:
@@ -442,6 +444,7 @@ async def _ask_in_http_1(address: str) -> bytes:
     host, _, port = address.rpartition(":")
     try:
         async with await trio.open_tcp_stream(host.strip("[]"), int(port)) as stream:
+            close_on_fork(stream.socket)
             head = f"POST {handshake.HELLO_PATH} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 0\r\n\r\n"
             await stream.send_all(head.encode())
             return bytes(await stream.receive_some(4096))

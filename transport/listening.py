@@ -11,6 +11,7 @@ import trio
 from multiraft.errors import AddressInUse
 from multiraft.logs import get_logger
 from multiraft.runtime import system
+from multiraft.runtime.forks import close_on_fork
 from multiraft.transport.client import SOCKET_OPTIONS
 
 logger = get_logger(__name__)
@@ -83,7 +84,7 @@ def _refused(address: str, field: str, error: Exception) -> AddressInUse:
 def _listening(
     family: int, sockaddr: tuple[object, ...], stall_timeout_s: float | None, shared: bool
 ) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = close_on_fork(socket.socket(family, socket.SOCK_STREAM))
     try:
         # A port whose last user's connections still linger is free; one in use is not.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

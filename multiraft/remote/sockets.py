@@ -12,26 +12,15 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
-from weakref import WeakSet
 
 import h11
 
 from multiraft.failover import NEXT_ADDRESS_S, Failover, address_of, name_of, split
 from multiraft.remote import wire
 from multiraft.remote.driver import Callback, Driver
+from multiraft.runtime.forks import close_on_fork
 
 READ_BYTES: Final = 1 << 16
-
-_sockets: WeakSet[socket.socket] = WeakSet()
-
-
-def _close_inherited() -> None:
-    """A child that kept them open would keep the locks of its killed parent."""
-    for each in [*_sockets]:
-        each.close()
-
-
-os.register_at_fork(after_in_child=_close_inherited)
 
 
 class Target:
@@ -145,7 +134,7 @@ class Stream:
         ip, _, scope = ip.partition("%")
         try:
             sock = self._socket = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
-            _sockets.add(sock)
+            close_on_fork(sock)  # or a child would keep the locks of its killed parent
             sock.setblocking(False)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with suppress(BlockingIOError):

@@ -34,6 +34,7 @@ from multiraft.kv.redis.wire import error
 from multiraft.logs import get_logger
 from multiraft.ranges import Database
 from multiraft.runtime import system
+from multiraft.runtime.forks import close_on_fork
 from multiraft.runtime.poller import Standby
 
 CLIENTS_MAX: Final = 10_000
@@ -78,7 +79,7 @@ class Port:
         self._epoll = system.open_poll()
         self._listeners: dict[int, socket.socket] = {}
         for number in listeners:
-            listener = socket.socket(fileno=os.dup(number))
+            listener = close_on_fork(socket.socket(fileno=os.dup(number)))
             listener.setblocking(False)
             self._listeners[listener.fileno()] = listener
             self._epoll.register(listener, system.READABLE)
@@ -209,6 +210,7 @@ class Port:
                     self._pause(listener, trouble)
                     return
                 continue  # that client is gone already
+            close_on_fork(sock)
             sock.setblocking(False)
             refusal = None
             if len(self._clients) + self._parting >= self._clients_max and not self._evict():

@@ -19,6 +19,7 @@ from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 from multiraft.kv.redis.lua.process import CPU_S_MAX, ELAPSED_S_MAX, HEADER_BYTES, MEMORY_BYTES_MAX
 from multiraft.kv.redis.words import Words
 from multiraft.ranges import TransactionTooLarge
+from multiraft.runtime.forks import close_on_fork
 from multiraft.runtime.spawn import python_command, python_environment
 
 PROCESSES_MAX: Final = 4
@@ -34,7 +35,7 @@ Answer = Callable[[bool, Words], Awaitable[object]]
 
 class _Process:
     def __init__(self) -> None:
-        ours, theirs = trio.socket.socketpair()
+        ours, theirs = map(close_on_fork, trio.socket.socketpair())
         with theirs, ExitStack() as on_failure:
             on_failure.enter_context(ours)
             # A separate session, so that Ctrl-C reaches only the host. The process ends with its socket.
