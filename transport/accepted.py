@@ -94,6 +94,7 @@ class AcceptedStream:
         """Close the stream. The lane ends with it."""
         if self._standby is not None:
             self._standby.resume(trio.ClosedResourceError())
+            self._standby = None  # its step refers to this object, in a cycle
         await self._stream.aclose()
 
     def _put(self, data: bytes | bytearray) -> None:

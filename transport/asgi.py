@@ -36,6 +36,7 @@ from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.runtime.exception_groups import bare
 from multiraft.runtime.forks import close_on_fork
+from multiraft.runtime.frozen import dismantle
 from multiraft.transport.accepted import AcceptedStream, UnreadStream
 from multiraft.transport.app import Body
 from multiraft.transport.entrance import Entrance, Stream
@@ -92,6 +93,15 @@ class _Connection(TCPServer):
         super().__init__(*arguments)
         self._reading = trio.CancelScope()
         self._has_read = trio.Event()
+
+    async def run(self) -> None:
+        try:
+            await super().run()
+        finally:
+            if hasattr(self, "protocol"):  # unless the connection broke at once
+                if isinstance(protocol := self.protocol.protocol, H2Protocol):
+                    dismantle(protocol.connection)
+                dismantle(protocol, self)
 
     async def _read_data(self) -> None:
         with self._reading:
@@ -213,6 +223,7 @@ class HttpServer:
 
     async def _serve_one(self, raw: trio.SocketStream) -> None:
         close_on_fork(raw.socket)
+        stream = None
         try:
             if (visit := self._visits.enter(raw)) is not None:
                 try:
@@ -231,6 +242,8 @@ class HttpServer:
             if not (self._context.terminated.is_set() and type(error) is KeyError):
                 logger.info("connection ended by an error", error=f"{type(error).__name__}: {error}")
         finally:
+            if isinstance(stream, trio.SSLStream):
+                dismantle(stream)
             await trio.aclose_forcefully(raw)
 
     async def _talk(self, stream: Stream) -> None:

@@ -15,7 +15,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final
 
 import attrs
@@ -25,12 +25,14 @@ import httpcore
 import httpx
 import hyperframe.exceptions
 import trio
+from httpcore._backends.trio import TrioStream
 
 from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.runtime import system
 from multiraft.runtime.forks import close_on_fork
+from multiraft.runtime.frozen import dismantle
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.frames import FrameSplitter, WireError
@@ -41,6 +43,7 @@ from multiraft.transport.tls import ONLY_TLS, why_refused
 require_internals("httpx", httpx.AsyncHTTPTransport, "_pool")
 require_internals("httpcore", httpcore.AsyncHTTPConnection, "_connection")
 require_internals("httpcore", httpcore.AsyncHTTP2Connection, "_h2_state")
+require_internals("httpcore", TrioStream, "_stream")
 
 logger = get_logger(__name__)
 
@@ -93,15 +96,28 @@ class Dialed:
         """Of the other end."""
         self.stream = 0
         """The number of the request's stream, once its body is asked for."""
+        self._cyclic: list[object] = []
+        """The connection's TLS and HTTP/2 state, which reference counting alone would not free."""
+
+    def close(self) -> None:
+        """Free the connection's memory, once its transport is closed."""
+        dismantle(*self._cyclic)
+        self._cyclic.clear()
 
     async def __call__(self, step: str, told: Mapping[str, Any]) -> None:
         if step in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
             self.connection = told["return_value"]
             close_on_fork(told["return_value"].get_extra_info("socket"))
+            if step == "connection.start_tls.complete":
+                self._cyclic.append(told["return_value"]._stream)
             with suppress(OSError):  # it is broken already
                 self.ip = self.ip or told["return_value"].get_extra_info("server_addr")[0]
         elif step == "http2.send_connection_init.complete" and self.transport is not None:
-            _need_one_stream(self.transport)
+            for connection in self.transport._pool.connections:
+                state = getattr(getattr(connection, "_connection", None), "_h2_state", None)
+                if isinstance(state, h2.connection.H2Connection):
+                    _need_one_stream(state)
+                    self._cyclic.append(state)
         elif step == "http2.send_request_body.started":
             self.stream = told["stream_id"]
         elif step == "connection.start_tls.failed" and self.connection is not None:
@@ -109,7 +125,7 @@ class Dialed:
                 await self.connection.aclose()
 
 
-def _need_one_stream(transport: httpx.AsyncHTTPTransport) -> None:
+def _need_one_stream(state: h2.connection.H2Connection) -> None:
     """Have a connection that was just made begin its request at once.
 
     httpcore first takes the places of 99 streams that it may not open yet, one by one, and lets all other
@@ -118,11 +134,8 @@ def _need_one_stream(transport: httpx.AsyncHTTPTransport) -> None:
 
     This looks into httpcore, which has no setting for it.
     """
-    for connection in transport._pool.connections:
-        state = getattr(getattr(connection, "_connection", None), "_h2_state", None)
-        if isinstance(state, h2.connection.H2Connection):
-            state.local_settings.max_concurrent_streams = 1
-            state.local_settings.acknowledge()
+    state.local_settings.max_concurrent_streams = 1
+    state.local_settings.acknowledge()
 
 
 @attrs.frozen
@@ -249,7 +262,7 @@ class ClientSession:
         Raises nothing for the other side's sake; what `on_open` raises comes in an ExceptionGroup.
         """
         self._scope.deadline = trio.current_time() + self._limit_s
-        with self._scope:
+        with self._scope, closing(self._greeted), closing(self.dialed):
             async with (
                 self._dialer.transport() as answers,
                 self._dialer.transport() as streams,

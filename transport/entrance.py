@@ -5,12 +5,17 @@ from __future__ import annotations
 
 import ssl
 from collections import OrderedDict
+from contextlib import ExitStack
 from typing import Final
 
 import trio
 
+from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
+from multiraft.runtime.frozen import dismantle
 from multiraft.transport.tls import CUT_OFF, NOT_TLS, ONLY_TLS, why_refused
+
+require_internals("trio", trio.SSLStream, "_handshook")  # the cycle that `dismantle` breaks
 
 logger = get_logger(__name__)
 
@@ -77,7 +82,10 @@ class Entrance:
         address = _peer(stream)  # one that is gone by then has none any more
         secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
         try:
-            await secure.do_handshake()
+            with ExitStack() as on_failure:
+                on_failure.callback(dismantle, secure)
+                await secure.do_handshake()
+                on_failure.pop_all()
         except trio.BrokenResourceError as error:
             cause = error.__cause__
             # The end comes as the second kind up to Python 3.11.2.

@@ -113,6 +113,8 @@ class Stream:
 
     def close(self) -> None:
         self.is_closed = True
+        # The callbacks keep this object in a cycle, which a host in the same process may have frozen.
+        self._tls, self._incoming, self._outgoing = None, ssl.MemoryBIO(), ssl.MemoryBIO()
         self._cancel_timer()
         if (sock := self._socket) is not None:
             self._socket = None
@@ -176,7 +178,7 @@ class Stream:
         if self._tls is not None:
             self._incoming.write(data)
             self._decrypt(self._tls)
-        elif data:
+        elif data and not self.is_closed:
             self.on_data(data)
         if not data:
             self._end(None)

@@ -1,4 +1,4 @@
-"""Shows the collector one owner's objects again, after `gc.freeze` has hidden them.
+"""Frees one owner's objects, although `gc.freeze` has hidden them from the collector.
 
 Python can only unfreeze all objects, and the collection that follows takes as long as the heap is large.
 The choice made here can be wrong both ways. That is harmless: the collector still decides what is freed.
@@ -24,6 +24,16 @@ SHARED_REFERENCES: Final = 200
 def count_unfrozen() -> int:
     """Without letting another thread run while the list of them exists."""
     return sum(map(len, map(gc.get_objects, [None])))
+
+
+def dismantle(*finished: object) -> None:
+    """Delete all attributes of objects that will never be used again, which breaks their reference cycles.
+
+    The connections of trio (TLS), hypercorn and h2 keep their own bound methods. One that has lasted a few
+    seconds is frozen, and would keep its buffers until the next full collection, which can be hours away.
+    """
+    for each in finished:
+        vars(each).clear()
 
 
 def unfreeze_owned(owner: object, shared: int) -> None:

@@ -90,6 +90,10 @@ class Standby:
             self._leave()
             trio.lowlevel.reschedule(task, outcome.Value(None) if error is None else outcome.Error(error))
 
+    def close(self) -> None:
+        """Forget the step once the task has ended. A method of this object's owner would form a cycle."""
+        self._step = lambda: False
+
     def make_step(self) -> None:
         """Called by the poller."""
         self._due = False

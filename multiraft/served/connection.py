@@ -80,6 +80,7 @@ class Connection:
                         self._nursery.start_soon(job)
         finally:
             self._scope.cancel()
+            self._writer.close()
             for request in self._requests.values():
                 request.listening = False
             for session in [*self._sessions]:

@@ -289,7 +289,7 @@ class Session:
 
     def left(self) -> None:
         """The client has gone."""
-        self.wake = _nobody
+        self.wake = self.large_reply.disconnect = _nobody  # both refer to the connection, in a cycle
         self.close()
         self.server.sessions.pop(self.number, None)
         self.replies.clear()
