@@ -1,11 +1,12 @@
 """hypercorn, made safe for streams that never end.
 
-Two things it does otherwise:
+Three things it does otherwise:
 
 - In hypercorn 0.18, DATA for a stream that was already answered raises KeyError out of the
   connection's task and takes the whole server with it: anyone who posts a body to an unknown
   path could stop a host. Here each connection's trouble ends with that connection.
 - A hypercorn connection that is cancelled leaves its socket to the garbage collector.
+- Over HTTP/2 it buffers a response without limit while the client's flow-control window is closed.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, cast
 
 import h2.connection
@@ -24,7 +26,7 @@ import trio
 from hypercorn.config import Config
 from hypercorn.events import Closed, Event, RawData
 from hypercorn.protocol import ProtocolWrapper
-from hypercorn.protocol.h2 import H2Protocol
+from hypercorn.protocol.h2 import H2Protocol, StreamBuffer
 from hypercorn.protocol.h11 import H11Protocol
 from hypercorn.protocol.http_stream import HTTPStream
 from hypercorn.trio.tcp_server import TCPServer
@@ -48,8 +50,9 @@ require_internals(
 )
 require_internals("hypercorn", ProtocolWrapper, "protocol", "handle")
 require_internals("hypercorn", H11Protocol, "stream")
-require_internals("hypercorn", H2Protocol, "connection")
-require_internals("hypercorn", HTTPStream, "closed")
+require_internals("hypercorn", H2Protocol, "connection", "stream_buffers")
+require_internals("hypercorn", StreamBuffer, "buffer", "drain")
+require_internals("hypercorn", HTTPStream, "closed", "app_send", "stream_id")
 require_internals("hypercorn", WorkerContext, "terminated")
 require_internals("h2", h2.connection.H2Connection, "max_inbound_frame_size")
 
@@ -59,6 +62,8 @@ STREAM_WINDOW_BYTES: Final = 4 << 20
 """HTTP/2's default of 64 KiB would hold a link with a round trip of 20 ms to 3 MB/s."""
 FRAME_BYTES: Final = 256 << 10
 """HTTP/2 frames of up to this size: each costs both sides tens of microseconds."""
+UNSENT_BYTES_MAX: Final = 64 << 10
+"""With more of an HTTP/2 response buffered, its app waits. Smaller parts can still share a frame."""
 
 App = Callable[[Any, Any, Any], Awaitable[None]]
 """Any ASGI app."""
@@ -123,6 +128,26 @@ class _Connection(TCPServer):
                 self._reading.cancel()
 
 
+async def _with_backpressure(app: App, scope: Any, receive: Any, send: Any) -> None:
+    """Run `app` with a `send` that waits for a slow client over HTTP/2, as it does over HTTP/1.1.
+
+    hypercorn lets the app continue whenever it could send only a little, and so also when it sent nothing.
+    The wait does not end with the connection: an app that streams must stop at `http.disconnect`.
+    """
+    protocol = _connection.get().protocol.protocol
+    if not isinstance(protocol, H2Protocol):
+        await app(scope, receive, send)
+        return
+
+    async def send_and_wait(message: Any) -> None:
+        await send(message)
+        unsent = protocol.stream_buffers.get(send.__self__.stream_id)  # `send` is its stream's `app_send`
+        if unsent is not None and len(unsent.buffer) > UNSENT_BYTES_MAX:
+            await unsent.drain()
+
+    await app(scope, receive, send_and_wait)
+
+
 class HttpServer:
     """Serves an app on listeners that are bound already, until its task is cancelled.
 
@@ -152,7 +177,9 @@ class HttpServer:
         self._config.keep_alive_timeout = self.idle_timeout_s = idle_timeout_s
         self._config.include_server_header = False
         self._config.h2_max_inbound_frame_size = FRAME_BYTES
-        self._app = wrap_app(cast("Framework", app), self._config.wsgi_max_body_size, "asgi")
+        self._app = wrap_app(
+            cast("Framework", partial(_with_backpressure, app)), self._config.wsgi_max_body_size, "asgi"
+        )
         self._context = WorkerContext(None)
         self._listeners = listeners
         self._visits = Visits(connections_max(max_connections))
