@@ -1,12 +1,19 @@
 """`multiraft bench` with an application's machines and proposals."""
 
+import itertools
 import json
 import os
 from functools import partial
 
 import pytest
+import trio
 
+from multiraft.cli.lab.bench_host import Counter
 from multiraft.cli.lab.fit import Limit, has_ended, knee
+from multiraft.cli.lab.loads import CallbackLoad, Load
+from multiraft.cli.lab.machine_host import _Range
+from multiraft.database_errors import Abort
+from tests.api.programs import open_hosts, until
 from tests.processes.forked import Command
 from tests.served.hosts import ORDERED, TALLY
 
@@ -75,3 +82,22 @@ def test_the_largest_size_that_kept_its_p99_counts(p99s, ends, found):
 )
 def test_a_mistake_gets_one_error(tmp_path, flags, status, text):
     assert text in bench(tmp_path, *TALLY, "--hosts", 1, "--seconds", 1, *flags, status=status)
+
+
+class AcceptsThree(Counter):
+    def apply(self, entries):
+        return [each if each <= 3 else Abort("full").as_result() for each in super().apply(entries)]
+
+
+@pytest.mark.parametrize("callbacks", [False, True])
+async def test_an_aborted_proposal_is_no_write(tmp_path, callbacks):
+    async with open_hosts(tmp_path, "a", lambda _: AcceptsThree()) as (host,), trio.open_nursery() as nursery:
+        group = await host.create_group(1)
+        await group.wait_leader()
+        groups = [_Range(group, itertools.count(), None)]
+        load = CallbackLoad(groups, 8) if callbacks else Load(groups, 1, 8)
+        nursery.start_soon(load.run, 1, 0)
+        await until(lambda: group.machine.count > 10)
+        nursery.cancel_scope.cancel()
+    assert (load.operations, load.writes) == (3, 3)
+    assert load.aborts >= 7

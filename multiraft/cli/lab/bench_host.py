@@ -199,6 +199,7 @@ class Worker:
             "seconds": end.at - start.at,
             "operations": end.operations - start.operations,
             "failures": 0 if self._load is None else self._load.failures,
+            "aborts": 0 if self._load is None else self._load.aborts,
             "latencies_us": [round(sample * 1e6) for sample in samples],
             "waiting_us": [round((end.at - due) * 1e6) for due in (self._load.waiting if self._load else ())],
             "ticks": self._ticks,

@@ -11,6 +11,7 @@ from time import perf_counter
 import trio
 
 from multiraft.cli.lab.arrivals import Arrivals
+from multiraft.database_errors import Abort
 from multiraft.errors import NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 
@@ -30,6 +31,9 @@ class Load:
         self.writes = 0
         """Acknowledged ones."""
         self.failures = 0
+        self.aborts = 0
+        """Proposals that the machine refused. They count neither as operations nor as failures."""
+        self.last_abort: Abort | None = None
         self.samples: list[float] = []
         self.waiting: set[float] = set()
         """When the operations of `at_random` were due that are still in flight."""
@@ -85,6 +89,10 @@ class Load:
                         await limit.acquire()
                     nursery.start_soon(one, due)
 
+    def count_abort(self, abort: Abort) -> None:
+        self.aborts += 1
+        self.last_abort = abort
+
     async def _step(self, mixed: Iterator[bool] | None) -> None:
         group = next(self._turn)
         try:
@@ -93,6 +101,8 @@ class Load:
                 self.writes += 1
             else:
                 await group.query(None)
+        except Abort as abort:
+            self.count_abort(abort)
         except TRANSIENT:
             self.failures += 1
             await trio.sleep(BACKOFF_S)
@@ -176,6 +186,10 @@ class _Slot:
 
     def fail(self, error: Exception) -> None:
         load = self._load
+        if isinstance(error, Abort):
+            load.count_abort(error)
+            self.release()
+            return
         load.failures += 1
         if not isinstance(error, TRANSIENT):
             load.fatal = error

@@ -36,10 +36,6 @@ def payload_of(proposal: Callable[[int], object], number: int) -> bytes:
 class _Range:
     """Stands for a group in a `Load`, and proposes the application's data."""
 
-    # Of all ranges of this process.
-    has_applied = False
-    abort: Abort | None = None
-
     def __init__(
         self, group: Group, numbers: Iterator[int], proposal: Callable[[int], object] | None
     ) -> None:
@@ -53,17 +49,30 @@ class _Range:
     async def propose(self, data: bytes) -> None:
         try:
             unless_aborted(await self._group.propose(self._next(data)))
-            _Range.has_applied = True
-        except Abort as abort:
-            _Range.abort = abort
         except Exception as error:
             raise _reported(error) from None
 
     def start_proposal(self, data: bytes, waiter: Any) -> None:
         try:
-            self._group.start_proposal(self._next(data), waiter)
+            self._group.start_proposal(self._next(data), _FailsOnAbort(waiter))
         except Exception as error:
             raise _reported(error) from None
+
+
+class _FailsOnAbort:
+    """Wraps a waiter, because to the engine an abort is a result like any other."""
+
+    def __init__(self, waiter: Any) -> None:
+        self._waiter = waiter
+
+    def resolve(self, value: object) -> None:
+        try:
+            self._waiter.resolve(unless_aborted(value))
+        except Abort as abort:
+            self._waiter.fail(abort)
+
+    def fail(self, error: Exception) -> None:
+        self._waiter.fail(error)
 
 
 def _reported(error: Exception) -> MultiraftError:
@@ -91,8 +100,8 @@ class MachineWorker(Worker):
     async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
         for group in self._host.groups.values():
             group.check_running()
-        if _Range.abort is not None and not _Range.has_applied:
-            raise MultiraftError(f"every proposal aborts: {_Range.abort}. Give others with --proposal")
+        if (load := self._load) is not None and load.aborts and not load.writes:
+            raise MultiraftError(f"every proposal aborts: {load.last_abort}. Give others with --proposal")
         return await super().stop(request)
 
     async def writes_of(self, group: Group) -> object:

@@ -127,6 +127,8 @@ async def _window(plan: Plan, hosts: Hosts, shown: Progress) -> dict[str, Any]:
     await _check_applied(hosts)
     if failures := sum(each["failures"] for each in results):
         print(f"multiraft: {failures} operations were not acknowledged and tried again", file=sys.stderr)
+    if aborts := sum(each["aborts"] for each in results):
+        print(f"multiraft: {aborts} proposals aborted, and do not count as writes", file=sys.stderr)
     return {
         "summary": {**summary(plan, results), **({"faults": events} if events else {})},
         "load": load_curves(results, start, step),
