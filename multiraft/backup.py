@@ -36,6 +36,8 @@ MANIFEST: Final = "manifest.json"
 MANIFEST_FORMAT: Final = 1
 UNFINISHED: Final = "unfinished"
 """Names the cluster that an incomplete backup of ranges is of."""
+SOURCES: Final = "sources.json"
+"""Lists the hosts that `multiraft backup` has asked. A restore does not need it."""
 STAGING: Final = "restoring"
 """In a data directory, until a restore has finished. An increment is merged with its bases there."""
 RECEIPTS_MARK: Final = b"\x00multiraft receipts\x00\x9d\x41\xe7\x01"
@@ -227,8 +229,8 @@ class BackupWriter:
         self._lock.close()
 
     def discard(self, files: Iterable[Path]) -> None:
-        """Remove the files and the label that an interrupted consistent backup has left."""
-        for file in (*files, self.folder / FILE):
+        """Remove the files, label and sources that an interrupted or partly deleted backup has left."""
+        for file in (*files, self.folder / FILE, self.folder / SOURCES):
             file.unlink(missing_ok=True)
 
     def staging(self) -> TemporaryDirectory[str]:
@@ -238,7 +240,7 @@ class BackupWriter:
     def save_label(self, label: Label | None) -> None:
         """Before the snapshots, or they could be restored without it. An unnamed database needs none."""
         if not range_files(self.folder):
-            (self.folder / FILE).unlink(missing_ok=True)
+            self.discard(())
         if label is not None and (label.layer == MACHINES or label.application):
             write_label(self.folder, label.extended(read_label(self.folder) or label))
 

@@ -52,8 +52,8 @@ async def test_a_database_is_backed_up_over_its_admin_api(tmp_path, capsys):
         await db.put(b"a", b"1")
         assert await cli("backup", full, *at) == 0
         assert "2 of 2 groups saved: consistent" in capsys.readouterr().out
-        assert await cli("backup", full, *at) == 0
-        assert "already has a backup" in capsys.readouterr().out
+        assert await cli("backup", full, *at) == 1
+        assert "already has a backup" in capsys.readouterr().err
         assert await cli("backup", full, "--base", full, *at) == 2
         assert await cli("backup", more, "--base", tmp_path / "nowhere", *at) == 2
         assert await cli("backup", more, "--base", full, *at) == 0
@@ -131,7 +131,7 @@ async def create(host, group_id):
 
 
 async def test_no_later_backup_changes_a_complete_one(tmp_path):
-    folders = _, old, full, more = [tmp_path / name for name in ("indexed", "old", "full", "more")]
+    folders = _, old, full, _ = [tmp_path / name for name in ("indexed", "old", "full", "more")]
     async with (
         open_kv(host_config(tmp_path / "one")) as one,
         open_kv(host_config(tmp_path / "other"), groups=3) as other,
@@ -146,8 +146,7 @@ async def test_no_later_backup_changes_a_complete_one(tmp_path):
         for folder in folders:
             for address in (one.http, other.http, plain.http_address):
                 for options in ([], ["--per-group"], ["--base", full]):
-                    status = await cli("backup", folder, *options, "--host", address)
-                    assert (status == 0) == (folder in (full, more) and "--base" not in options)
+                    assert await cli("backup", folder, *options, "--host", address) != 0
             with pytest.raises(ConfigError, match="already has a backup"):
                 await one.db.backup(folder)
         assert [*map(contents, folders)] == before
@@ -176,6 +175,7 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
         monkeypatch.undo()
         assert await cli("backup", folder, "--host", b.http_address) == 0
         await group.split(b"m")
+        (folder / "sources.json").unlink()  # as before 0.6
         assert await cli("backup", folder, "--host", a.http_address) == 1
         assert "group 5 may have split" in capsys.readouterr().err
     assert sorted(contents(folder)) == ["5.snap", "6.snap", "7.snap", "groups.json"]
@@ -197,7 +197,7 @@ async def test_a_change_of_members_does_not_stop_the_next_hosts_backup(tmp_path,
         await (shared.update_member(3, address="127.0.0.1:2") if moves else shared.remove_member(3))
         assert await cli("backup", folder, "--host", b.http_address) == 0
     assert "the members of group 5 changed" in capsys.readouterr().err
-    assert sorted(contents(folder)) == ["5.snap", "6.snap", "groups.json"]
+    assert sorted(contents(folder)) == ["5.snap", "6.snap", "groups.json", "sources.json"]
     assert await cli("verify", folder) == 0
 
 
@@ -215,7 +215,7 @@ async def test_added_files_are_durable_before_the_index_lists_them(tmp_path, mon
         assert await cli("backup", folder, "--host", a.http_address) == 0
         monkeypatch.setattr(system, "sync_directory", watch)
         assert await cli("backup", folder, "--host", b.http_address) == 0
-    assert synced == [(True, False), (True, True)]
+    assert synced[:2] == [(True, False), (True, True)]
 
 
 async def test_a_per_group_backup_waits_for_a_consistent_one_in_its_directory(tmp_path, monkeypatch):
@@ -236,7 +236,7 @@ async def test_a_per_group_backup_waits_for_a_consistent_one_in_its_directory(tm
             real(descriptor, operation)
 
         monkeypatch.setattr(fcntl, "flock", finish_when_waited_for)
-        assert await cli("backup", folder, "--per-group", "--host", served.http) == 0
+        assert await cli("backup", folder, "--per-group", "--host", served.http) == 1
         assert contents(folder) == before
 
 

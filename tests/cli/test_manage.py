@@ -354,8 +354,13 @@ async def test_all_groups_are_backed_up_and_restored(
             await a.group(group).propose(change(ann=group))
         assert await good(capsys, c, "backup", folder) == "there are no groups on this host\n"
         assert await good(capsys, b, "backup", folder) == "2 of 2 groups saved\n"
-        assert sorted(path.name for path in folder.iterdir()) == ["5.snap", "6.snap", "groups.json"]
-        again = await good(capsys, b, "backup", folder)
+        assert sorted(path.name for path in folder.iterdir()) == [
+            "5.snap",
+            "6.snap",
+            "groups.json",
+            "sources.json",
+        ]
+        again = await good(capsys, a, "backup", folder)
         assert re.search(r"has a backup from 2\d{3}-\d\d-\d\d .* a new directory for a new backup$", again)
         assert await good(capsys, c, "restore", folder) == "2 of 2 groups restored\n"
         assert [await c.group(group).query("ann") for group in (5, 6)] == [5, 6]

@@ -64,7 +64,7 @@ def test_ranges_of_another_host_and_what_if_that_is_down(tmp_path):
         backup = partial(command, "backup", "--host", cluster.host.http_address)
         assert "4 of 4 groups saved" in backup(tmp_path / "backup")
         cluster.create_range(b"x", None)
-        assert "nothing was saved" in backup(tmp_path / "backup")
+        assert "nothing was saved" in backup(tmp_path / "backup", status=1)
         cluster.drop_range(b"x")
         stack.close()
         assert "2 of 4 groups saved" in backup(tmp_path / "partial", status=1)

@@ -279,6 +279,13 @@ class TenantBackups:
                 return await admin._Routes(node, None).export()
             case ["cluster"]:
                 return await admin.described(node, trio.Lock())
+            case ["status"]:
+                page = await self._handle(node, scratch, "groups", body)
+                return page | {
+                    "address": node.host.address,
+                    "cluster_id": node.host.config.cluster_id,
+                    "statistics": {},
+                }
             case ["groups"]:
                 return await calls.list_groups(calls.Call(node.host, 0, {"after": 0, "limit": 100}))
             case ["groups", group]:

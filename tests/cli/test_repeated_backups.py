@@ -1,0 +1,96 @@
+"""A backup that saves nothing fails, unless it is a script's first visit to a further host."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+
+import pytest
+
+from multiraft import ConfigError, Member
+from multiraft.cli.backup_sources import Source, Sources, add_source, read_sources
+from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.kv.serve import open_kv
+from multiraft.ranges import open_database
+from tests.api.programs import create_on, until
+from tests.cli.test_backup import cli, contents, create, host_config, plain_hosts
+from tests.kv.hosts import config, free_addresses
+from tests.served.machines import Tally
+
+pytestmark = pytest.mark.slow
+every_kind = pytest.mark.parametrize("kind", ["database", "peers", "machines", "per-group", "plain"])
+
+
+@asynccontextmanager
+async def hosts_of(kind, path, names="ab"):
+    """Yields the arguments of `multiraft backup` for each host."""
+    async with AsyncExitStack() as stack:
+        hosts, databases, enter = [], [], stack.enter_async_context
+        if kind == "plain":
+            await create_on(hosts := await enter(plain_hosts(path, names)), 5)
+        elif kind == "peers":
+            members = [Member(*each) for each in enumerate(free_addresses(len(names)), 1)]
+            for each in members:
+                served = await enter(
+                    open_kv(config(path / str(each.id), listen=each.address), members=members, groups=2)
+                )
+                hosts.append(served.host)
+                databases.append(served.db)
+            await until(lambda: all(len(host.groups) >= 2 for host in hosts))
+            await until(lambda: all(each.upgraded for each in databases))
+        else:
+            for name in names:
+                settings = ClusterConfig(host=host_config(path / name), join=[each.address for each in hosts])
+                if kind == "machines":
+                    hosts.append((await enter(open_cluster(settings, Tally))).host)
+                else:
+                    hosts.append((await enter(open_database(settings))).cluster.host)
+        yield [["--host", each.http_address, *["--per-group"] * (kind == "per-group")] for each in hosts]
+
+
+@every_kind
+async def test_each_running_host_of_the_cluster_succeeds_once(tmp_path, kind):
+    backup = partial(cli, "backup", folder := tmp_path / "backup")
+    async with hosts_of(kind, tmp_path / "ours") as (a, b):
+        assert await backup(*a) == 0
+        assert await backup(*a) == 1
+        before = contents(folder)
+        async with hosts_of(kind, tmp_path / "other") as (stranger, _):
+            assert await backup(*stranger) == 1
+        assert await backup("--host", *free_addresses(1)) != 0
+        assert contents(folder) == before
+        assert [await backup(*each) for each in (b, a, b)] == [0, 1, 1]
+        (folder / "sources.json").unlink()  # an earlier release has asked the first host
+        assert [await backup(*each) for each in (b, b)] == [0, 1]
+        for file in (*folder.glob("*.snap"), folder / "manifest.json", folder / "groups.json"):
+            file.unlink(missing_ok=True)  # a script that deletes only the files that it knows
+        assert [await backup(*each) for each in (a, b)] == [0, 0]
+    assert await cli("verify", folder) == 0
+
+
+@every_kind
+async def test_an_only_host_fails_on_the_backup_of_an_earlier_release(tmp_path, kind):
+    async with hosts_of(kind, tmp_path, "a") as (a,):
+        assert await cli("backup", tmp_path / "backup", *a) == 0
+        (tmp_path / "backup/sources.json").unlink()
+        assert await cli("backup", tmp_path / "backup", *a) == 1
+
+
+async def test_a_new_group_does_not_hide_that_the_others_are_old(tmp_path):
+    async with plain_hosts(tmp_path, "a") as (host,):
+        for group, status in ((5, 0), (6, 1)):
+            await create(host, group)
+            assert await cli("backup", tmp_path / "backup", "--host", host.http_address) == status
+
+
+def test_format_1_of_the_sources(tmp_path):
+    file, text = tmp_path / "sources.json", '{"format": 1, "hosts": {"a:1": "c/7/"}, "complete": true}'
+    add_source(tmp_path, Source("a:1", "c/7/", frozenset(), is_alone=False), complete=True)
+    assert file.read_text() == text
+    assert read_sources(tmp_path) == Sources({"a:1": "c/7/"}, complete=True)
+    for bad, reason in (
+        (text[:-1], "damaged"),
+        ('{"format": 1, "hosts": 1}', "damaged"),
+        ('{"format": 2}', "later"),
+    ):
+        file.write_text(bad)
+        with pytest.raises(ConfigError, match=reason):
+            read_sources(tmp_path)
