@@ -91,13 +91,21 @@ class Installer:
         """A snapshot file is whole and on disk: let raft decide what it is worth."""
         group, file = self._host.groups.get(offer.group), sink.file
         assert file is not None, "a finished sink knows its file"
-        if group is None or group.failed is not None or offer.generation != group.generation:
+        if group is None or group.failed is not None:
             return
         self._snapshots.pin(group, file)
-        self._host.call_soon(partial(self._step_snapshot, group, offer, file, peer.address))
+        self._host.call_soon(partial(self._step_snapshot, group, offer, file, peer))
 
-    def _step_snapshot(self, group: Group, offer: SnapshotOffer, file: SnapshotFile, sender: str) -> None:
+    def _step_snapshot(self, group: Group, offer: SnapshotOffer, file: SnapshotFile, peer: Hello) -> None:
         if group.failed is not None:
+            return
+        # The offer passed these checks, but all three can have changed during the transfer.
+        if (
+            offer.generation != group.generation
+            or offer.to != group.member_id
+            or self._bindings.is_stranger(peer, group, offer.sender)
+        ):
+            self._snapshots.unpin(group, file)
             return
         before = group.raft.log.unstable.snapshot
         self._steps.step(
@@ -114,7 +122,7 @@ class Installer:
         if taken is None or taken is before:
             self._snapshots.unpin(group, file)
         else:
-            self._received[group.id, taken.index, taken.term] = (file, sender)
+            self._received[group.id, taken.index, taken.term] = (file, peer.address)
         self._host.mark_dirty(group)
 
     def _install(self, group: Group, after_sync: AfterSync) -> None:
