@@ -331,6 +331,11 @@ async def test_a_roll_call_is_checked_and_never_names_its_hearer(fleet):
     ):
         hear(*row)
         assert questions.hearsay == {}, row
+    for generation in (group.generation - 1, group.generation + 1):
+        questions.hears[ROLL_CALL](
+            voters[0].hello, cbor2.dumps([generation, group.raft.term, silent, [], {}])
+        )
+        assert questions.hearsay == {}
     hear(silent | {one.address: 1.0}, [], {}, "of a later release")
     assert [*questions.hearsay] == [other.address]
     assert not one.node.host.is_silent(one.address)

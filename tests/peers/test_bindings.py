@@ -140,11 +140,13 @@ def open_session(host: BenchHost) -> None:
     host.scheduler.receive(peer, Lane.LIVENESS, [(0, 0, Pulse(1, half, 0, 0, 0, False, []))])
 
 
-def packed(kind: str, group: int, generation: int, to: int, term: int) -> tuple[int, int, object]:
-    """What member 2 says about entry 3, in a form that bypasses `Steps.hear` in the steady state."""
-    head = [group, generation, to, 2, term]
+def packed(
+    kind: str, group: int, generation: int, to: int, term: int, sender: int = 2
+) -> tuple[int, int, object]:
+    """What a member says about entry 3, in a form that bypasses `Steps.hear` in the steady state."""
+    head = [group, generation, to, sender, term]
     if kind == "commit":
-        return group, generation, Message(MessageType.COMMIT, to, 2, term, commit=3)
+        return group, generation, Message(MessageType.COMMIT, to, sender, term, commit=3)
     forms = {
         "append": Appends([(*head, term, 3, 3, Run.of([b"y"], first=4, term=term))]),
         "beat": Beats([*head, 3]),

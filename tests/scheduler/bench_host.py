@@ -304,7 +304,12 @@ class BenchHost:
         self.transfer_snapshot(group, index, members, joint)()
 
     def transfer_snapshot(
-        self, group: Group, index: Index, members: Membership | None = None, joint: ConfState | None = None
+        self,
+        group: Group,
+        index: Index,
+        members: Membership | None = None,
+        joint: ConfState | None = None,
+        sender: MemberId = 2,
     ) -> Callable[[], None]:
         """As `receive_snapshot`, up to the whole file. Returns the call that announces it."""
         point = group.log.snapshot_point
@@ -316,9 +321,9 @@ class BenchHost:
         state.entries = [(index, b"x")]
         file = theirs.write(group.id, group.generation, snapshot, state.snapshot())
         offer = SnapshotOffer(
-            group.id, group.generation, 2, group.member_id, 2, snapshot, file.file_bytes, file.digest
+            group.id, group.generation, sender, group.member_id, 2, snapshot, file.file_bytes, file.digest
         )
-        hello = Hello("c", 2, 1, "h2:1")
+        hello = Hello("c", sender, 1, f"h{sender}:1")
         sink = self.scheduler.snapshot_sink(hello, offer)
         for chunk in theirs.raw(file, 0):
             sink.write(chunk)

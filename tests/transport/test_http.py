@@ -467,6 +467,23 @@ async def test_two_names_of_a_host_share_a_session() -> None:
         await a.until(lambda _: one.send(other, BULK, [beat(1)]))
 
 
+@pytest.mark.parametrize("other", [2, 4])
+async def test_a_link_stands_only_for_its_own_host(other: int) -> None:
+    """Neither is it shared with the link to another, nor does it let another in while this host closes."""
+    a = Recorder()
+    async with (
+        serve(hello(1), a) as one,
+        serve(hello(3), Recorder()) as three,
+        serve(hello(other), Recorder()) as two,
+    ):
+        await open_lane(one, a, three.address, BULK)
+        one.stop_meeting()
+        assert one._server.welcomes(hello(3))
+        assert not one._server.welcomes(hello(other))
+        await open_lane(one, a, two.address, BULK)
+        assert one._links[two.address, BULK]._successor() is not one._links[three.address, BULK]
+
+
 async def test_another_cluster_is_refused_with_a_reason_on_both_sides() -> None:
     a, b = Recorder(), Recorder()
     with structlog.testing.capture_logs() as logs:

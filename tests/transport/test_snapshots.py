@@ -338,14 +338,15 @@ async def test_snapshots_beyond_the_inbound_cap_are_told_to_come_later() -> None
         assert await second.done() is None
 
 
-async def test_two_hosts_do_not_send_the_same_group_at_once() -> None:
+@pytest.mark.parametrize(("earlier", "later"), [(1, 3), (3, 1)])
+async def test_two_hosts_do_not_send_the_same_group_at_once(earlier: int, later: int) -> None:
     store = Store()
     first, second = Source(some_bytes(1 << 17)), Source(some_bytes(1 << 18))
     first.gate = threading.Event()
     async with (
-        serve(hello(1), Recorder()) as one,
+        serve(hello(earlier), Recorder()) as one,
         serve(hello(2), store) as two,
-        serve(hello(3), Recorder()) as three,
+        serve(hello(later), Recorder()) as three,
     ):
         first.send(one, two.address)
         with trio.fail_after(5):

@@ -31,10 +31,11 @@ def test_later_starts_of_a_folder_are_heard_and_nothing_that_went_apart() -> Non
     assert "older" in (known.refusal(second) or "")
 
 
-def test_a_copy_stays_one_however_often_it_is_started() -> None:
+@pytest.mark.parametrize("start", [43, 45])
+def test_a_copy_stays_one_however_often_it_is_started(start: int) -> None:
     known = KnownStarts()
     assert known.refusal(started(ORIGINAL, 44)) is None
-    copy = started(ORIGINAL, 45, "b:1")
+    copy = started(ORIGINAL, start, "b:1")
     for number in range(20):
         assert "copies of one directory" in (known.refusal(copy) or "")
         copy = started(copy, 100 + number)

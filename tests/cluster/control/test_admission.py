@@ -28,11 +28,11 @@ def table_with(listed):
 def test_a_data_directory_keeps_its_place_while_a_majority_needs_it(voters, state):
     table = table_with(members(*voters, learners={1, 2, 3, 4, 5} - {*voters}))
     table.mark(2, state)
-    for others in product(["up", "silent", "wiped"], repeat=3):
+    for others in product(["up", "silent", NEW, 1], repeat=3):  # a number: another host answers there
         states = dict(enumerate(["up", "up", *others], 1))
         host = SimpleNamespace(
             address="h1:1",
-            met=lambda at, states=states: NEW if states[int(at[1])] == "wiped" else int(at[1]),
+            met=lambda at, states=states: found if (found := states[int(at[1])]) in (NEW, 1) else int(at[1]),
             is_silent=lambda at, states=states: states[int(at[1])] == "silent",
         )
         left = sum(states[each] == "up" for each in voters if each != 2)
