@@ -67,10 +67,14 @@ class _Handshake(ssl.SSLObject):
 
     outgoing: ssl.MemoryBIO
     _failure: ssl.SSLError | None = None
+    """Never kept with a traceback, which would refer back to this object and delay freeing it."""
 
     def do_handshake(self) -> None:
         if self._failure is not None:
-            raise self._failure
+            try:
+                raise self._failure
+            finally:
+                self._failure = None
         try:
             super().do_handshake()
         except ssl.SSLWantReadError:
@@ -78,7 +82,7 @@ class _Handshake(ssl.SSLObject):
         except ssl.SSLError as error:
             if not self.outgoing.pending:
                 raise
-            self._failure = error
+            self._failure = error.with_traceback(None)
             raise ssl.SSLWantReadError from None
 
 

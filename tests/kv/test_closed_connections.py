@@ -78,12 +78,14 @@ async def test_http(tmp_path, tls, http2, path):
         await wait_freed(frozen)
 
 
-async def test_a_handshake_that_is_never_finished(tmp_path, tls):
+@pytest.mark.parametrize("rest", [b"", b"\x03\x01\x00\x04\x63\x00\x00\x00"], ids=["cut off", "malformed"])
+async def test_a_handshake_that_fails(tmp_path, tls, rest):
     async with store(tmp_path, tls) as served:
         async with await trio.open_tcp_stream("127.0.0.1", int(served.http.rpartition(":")[2])) as stream:
             await stream.send_all(b"\x16")
             await until(lambda: any(issubclass(type(each), ssl.SSLObject) for each in gc.get_objects()))
             frozen = freeze_connections()
+            await stream.send_all(rest)
         await wait_freed(frozen)
 
 
