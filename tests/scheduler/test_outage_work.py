@@ -2,6 +2,7 @@
 
 import pytest
 
+from multiraft.liveness import leader_balance
 from multiraft.messages import Lane
 from multiraft.peers import catch_up
 from multiraft.raft.progress import REPLICATE
@@ -134,3 +135,11 @@ def test_an_answer_from_before_a_broken_link_starts_no_catch_up(returned):
     returned.reconnect()
     returned.settle()
     assert returned.has_caught_up()
+
+
+def test_a_host_asks_for_no_leaders_while_many_of_its_groups_lack_entries(returned, monkeypatch):
+    monkeypatch.setattr(leader_balance, "LAGGING_MAX", 1)
+    balance = returned.hosts[-1].scheduler._balance
+    assert balance._is_catching_up()
+    returned.settle()
+    assert not balance._is_catching_up()

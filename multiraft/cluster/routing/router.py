@@ -276,7 +276,7 @@ class Router(Routes):
 
         if table.allocation.dropped:
             self.ranges.forget(is_gone)
-            for known in (self._learned, self._leaders, self._direct):
+            for known in (self._learned, self._informants, self._leaders, self._direct):
                 for group in [*filter(is_gone, known)]:
                     del known[group]
 
@@ -308,8 +308,7 @@ class Router(Routes):
                 self._where_timeout.reset()
                 if found is not None and found[0] != wrong:
                     self.learn(GroupRow.decoded(found))
-                    if found[0] not in self._leaders:  # others may not have made their members yet
-                        self._leaders[found[0]] = address
+                    self._informants[found[0]] = address  # others may not have made their members yet
                     return self._learned[found[0]]
             if scope.cancelled_caught:
                 self._where_timeout.failed()

@@ -6,7 +6,7 @@ from multiraft.groups.replica cimport Replica
 cdef class Routes:
     cdef public RangeMap ranges
     cdef public bint starting
-    cdef public dict verbs, written, guided, _learned, _leaders, _direct
+    cdef public dict verbs, written, guided, _learned, _leaders, _informants, _direct
     cdef public object host, _groups, _reading, _relayed, leaving, key_ranges
 
     @cython.locals(group=Replica)

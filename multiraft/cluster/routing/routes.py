@@ -85,6 +85,8 @@ class Routes:
         self.ranges = RangeMap(self)
         self.key_ranges = key_ranges
         self._learned: dict[GroupId, GroupRow] = {}
+        self._informants: dict[GroupId, str] = {}
+        """The host that told of a learned group. It is asked first, but need not lead it."""
         self._leaders: dict[GroupId, str] = {}
         self._direct: dict[GroupId, str] = {}
         """Where leaders answered themselves when they were last asked. What others say of them may be old: a
@@ -271,6 +273,7 @@ class Routes:
         here = self._groups.get(row.id)
         leader = None if here is None or not is_member(here) else here.leader
         first = self._leaders.get(row.id) if leader is None else leader.address
+        first = first or self._informants.get(row.id)
         members = sorted(row.members, key=lambda each: (each.address != first, each.role is not Role.VOTER))
         addresses = map(self._now_at, members)
         return sorted((each for each in addresses if each != self.host.address), key=self.host.is_silent)
@@ -284,6 +287,7 @@ class Routes:
         """Another host says where a group is. That counts while it is later than the table here."""
         if len(self._learned) >= LEARNED_MAX:
             self._learned.clear()
+            self._informants.clear()
         if row.stamp >= self._learned.get(row.id, row).stamp:
             self._learned[row.id] = row
 
@@ -304,6 +308,8 @@ class Routes:
         """The group is not led there any more, if it was."""
         if self._leaders.get(group) == leader:
             del self._leaders[group]
+        if self._informants.get(group) == leader:
+            del self._informants[group]
         self._direct.pop(group, None)
 
     def _asked(self, body: bytes) -> Awaitable[bytes]:
