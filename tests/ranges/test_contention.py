@@ -233,13 +233,23 @@ async def test_a_feed_shows_each_of_the_contending_writes(fleet):
     assert [int(change.value) for page in pages for change in page.changes] == [*range(1, 7)]
 
 
+@pytest.mark.parametrize(
+    ("hosts", "keys", "body_s", "calls"),
+    [(1, [b"a"], 0.008, 700), (1, [b"a", b"z"], 0.1, 80), (3, [b"a"], 0.02, 300), (1, [b"a"], 0.4, 30)],
+)
 @simulated
-async def test_a_full_convoy_refuses_at_once(fleet, monkeypatch):
-    monkeypatch.setattr(convoy, "WAITING_MAX", 5)
-    db = await hot_database(fleet)
-    results = await together(*(db.transact(bump) for _ in range(8)))
-    assert sum(isinstance(each, Conflict) for each in results) == 3
-    assert await db.get(b"a") == b"5"
+async def test_patient_transactions_commit_while_their_queue_moves(fleet, hosts, keys, body_s, calls):
+    async def body(tx):
+        total = await bump(tx, keys)
+        await trio.sleep(body_s)
+        return total
+
+    started = await fleet.start(hosts, [b"m"], functions=FUNCTIONS)
+    await fleet.place(1, *started)
+    began = trio.current_time()
+    totals = await together(*(started[at % hosts].server.transact(body) for at in range(calls)))
+    assert {*totals} == {*range(1, calls + 1)}
+    assert trio.current_time() - began > 2 * started[0].config.leader_wait_s
 
 
 @simulated
@@ -351,20 +361,6 @@ async def test_slow_readers_of_a_hot_key_do_not_run_one_at_a_time(fleet, body_s)
 
     with trio.fail_after(2):
         assert await together(*(later(n / 125, db.transact(read)) for n in range(100))) == [None] * 100
-
-
-@simulated
-async def test_a_burst_of_slow_writers_waits_for_a_limited_time(fleet):
-    db = await hot_database(fleet)
-
-    async def write(tx):
-        await bump(tx)
-        await trio.sleep(0.1)
-
-    with trio.fail_after(3):
-        found = await together(*(db.transact(write) for _ in range(60)))
-    assert {*map(type, found)} == {Conflict, type(None)}
-    assert found.count(None) == int(await db.get(b"a"))
 
 
 @pytest.mark.parametrize("reads", [True, False])

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from multiraft.database_errors import Conflict, Restart, WatchConflict
+from multiraft.database_errors import Restart, WatchConflict
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
 from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
@@ -34,7 +34,6 @@ from multiraft.ranges.transactions.work import Work
 from multiraft.values import dumps
 
 RIDERS_MAX: Final = 128
-WAITING_MAX: Final = 4096
 TURN_S: Final = 0.25
 """A rider whose body takes longer leaves. A round that has taken so long admits no further rider."""
 SLOW_S: Final = 0.01
@@ -56,7 +55,7 @@ class Seat:
     """
 
     def __init__(self, key: bytes, age: bytes) -> None:
-        self.key, self.age, self.since = key, age, trio.current_time()
+        self.key, self.age = key, age
         self.turn, self.ended, self.ran = Later(), Later(), trio.Event()
         self.reads = 0
         self.is_aboard = self.writes = False
@@ -167,20 +166,15 @@ class Convoys:
         self._sender, self._new_attempt, self.contention = sender, new_attempt, contention
         self._latches = latches
         self._waiting: dict[bytes, dict[Seat, None]] = {}
-        self._rider_s: dict[bytes, float] = {}
-        """What a writer's turn took in the key's last round."""
         self._lost_s: dict[bytes, float] = {}
         self.shared = 0
 
     def join(self, key: bytes, age: bytes) -> Seat:
-        """Raises: Conflict if its turn would not come in time."""
+        """Queue for a turn. A seat has no time limit: each round either serves riders or fails them all."""
         self._sender.tasks.check_open()
         if key not in self._waiting:
-            self._waiting[key], self._rider_s[key], self._lost_s[key] = {}, 0.0, 0.0
+            self._waiting[key], self._lost_s[key] = {}, 0.0
             self._sender.tasks.try_soon(self._drive, key)
-        ahead = len(self._waiting[key])
-        if ahead >= WAITING_MAX or ahead * self._rider_s[key] > self._sender.host.config.leader_wait_s:
-            raise Conflict(f"{ahead} transactions are waiting for key {key!r}")
         self._waiting[key][seat := Seat(key, age)] = None
         return seat
 
@@ -219,24 +213,16 @@ class Convoys:
                         self.shared += writers
                         self.contention.heat(key, trio.current_time())
                     _end(riders, None)
-                self._shed(key, waiting)
+                if self._lost_s[key] > LOST_S_MAX:
+                    self._dissolve(key)
         finally:
-            del self._waiting[key], self._rider_s[key], self._lost_s[key]
+            del self._waiting[key], self._lost_s[key]
             _turn_away(waiting, HostClosed("the database is closed"))
             _end(riders, outcome_unknown(HostClosed(), "the transaction was interrupted"))
 
-    def _shed(self, key: bytes, waiting: dict[Seat, None]) -> None:
-        if self._lost_s[key] > LOST_S_MAX:
-            self._dissolve(key)
-        limit_s = self._sender.host.config.leader_wait_s
-        while waiting and (seat := next(iter(waiting))).since + limit_s < trio.current_time():
-            del waiting[seat]
-            seat.turn.fail(Conflict(f"waited {limit_s:g} s for other transactions on key {key!r}"))
-
-    def _count_time(self, key: bytes, began: float, is_used: bool) -> float:
+    def _count_time(self, key: bytes, began: float, is_used: bool) -> None:
         took_s = trio.current_time() - began
         self._lost_s[key] = max(0.0, self._lost_s[key] + (-took_s if is_used or took_s < SLOW_S else took_s))
-        return took_s
 
     async def _round(self, key: bytes, waiting: dict[Seat, None], riders: list[Seat]) -> None:
         # Not the same age: if that rider leaves and meets this round's locks, one of them must be the older.
@@ -252,7 +238,7 @@ class Convoys:
             await holder.acquire(dict.fromkeys(keys, True))
             round_, asked = Round(self._sender, attempt), trio.current_time()
             await round_.lock([key])
-            began, turns = trio.current_time(), list[float]()
+            began = trio.current_time()
             while waiting and len(riders) < RIDERS_MAX and not attempt.failed:
                 now = trio.current_time()
                 if riders and (now > began + TURN_S or round_.room <= 0 or round_.time() is None):
@@ -262,8 +248,7 @@ class Convoys:
                 seat.turn.resolve(round_)
                 await _wait_for_body(seat, now + LOST_S_MAX + LOCK_FACTOR * (began - asked))
                 attempt.failed |= seat.reads > 0  # it could take a lock that the Commit does not name
-                turns += [self._count_time(key, now, seat.writes)] * seat.writes
-            self._rider_s[key] = min(turns[1:], default=0.0)
+                self._count_time(key, now, seat.writes)
             if any(seat.is_aboard for seat in riders):
                 now = trio.current_time()
                 try:
