@@ -3,7 +3,7 @@
 A request's body is pulled: what the handler does not take stays in hypercorn's short queue, then in the
 kernel, then with the sender. An answer may last as long as a session. It ends as soon as the client is gone.
 
-There is no framework in between: for three paths it would only take time to load.
+There is no framework in between: for a few paths it would only take time to load.
 """
 
 from __future__ import annotations

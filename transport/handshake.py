@@ -25,6 +25,7 @@ from multiraft.transport.snapshot_rows import read_snapshot, snapshot_row
 HELLO_PATH: Final = "/multiraft/1/hello"
 STREAM_PATH: Final = "/multiraft/1/stream"
 SNAPSHOT_PATH: Final = "/multiraft/1/snapshot"
+ALARM_PATH: Final = "/multiraft/1/alarm"
 CONTENT_TYPE: Final = "application/vnd.multiraft+cbor"
 """The content type of requests and of every answer, refusals included. It marks a multiraft host."""
 

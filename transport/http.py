@@ -14,6 +14,7 @@ from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.runtime.exception_groups import bare
 from multiraft.runtime.threads import run_in_thread
+from multiraft.transport.alarms import Alarms
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import Dialer
@@ -54,6 +55,7 @@ class HttpTransport:
         small = SmallSnapshots(server, self, nursery)
         self._snapshots = SnapshotSender(dialer, small, nursery)
         SnapshotReceiver(server, small)
+        self.alarms = Alarms(server, dialer)
         server.met = self._meet
         nursery.start_soon(self._check_names)
 

@@ -201,7 +201,7 @@ class _Opening:
             await run_in_thread(note_checked, data_dir)
         unknown = {*await run_in_thread(snapshots.groups)} - scheduler.groups.keys() - tombstones.groups()
         unknown -= scheduler.merged.keys()  # those that ended at this start have no tombstone yet
-        return Host(
+        host = Host(
             config,
             scheduler,
             registry,
@@ -214,6 +214,10 @@ class _Opening:
             young,
             calls,
         )
+        alarms, neighbours = transport.alarms, scheduler.questions.neighbours
+        host.upper.send_alarm = lambda text: alarms.send([each.address for each in neighbours()], text)
+        alarms.on_alarm = lambda text: host.upper.on_alarm(text)
+        return host
 
     async def _open_and_check_log(self) -> tuple[Store, bool]:
         """Also returns whether to warn of hooks."""

@@ -65,6 +65,10 @@ class UpperLayers:
     """Whether readiness does not wait for the local replica."""
     rebuilds: Rebuilds = dict
     """Groups whose replica here has failed and is not back yet, with the addresses of their voters."""
+    send_alarm: Callable[[str], None] = lambda _text: None
+    """Set by the host. Tells the hosts that share its groups something while its event loop is blocked."""
+    on_alarm: Callable[[str], None] = lambda _text: None
+    """Gets what another host has passed to its `send_alarm`."""
 
     def attach_http(
         self,

@@ -69,8 +69,8 @@ class Questions:
         return self._sender.send_now(address, [(0, 0, Question(self._number, *word)) for word in words])
 
     def neighbours(self) -> list[Peer]:
-        """Hosts that share a group with this one."""
-        return [peer for peer in self._sender.peers.values() if peer.groups]
+        """Hosts that share a group with this one. Any thread may ask."""
+        return [peer for peer in [*self._sender.peers.values()] if peer.groups]
 
     def linked(self) -> list[str]:
         """Addresses of the hosts to which there is a link."""

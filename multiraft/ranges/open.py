@@ -6,7 +6,6 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from math import inf
 from typing import Final
 
 import attrs
@@ -37,7 +36,6 @@ from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
 from multiraft.ranges.state.watched import WatchedStore
 from multiraft.ranges.transactions.coordinator import Coordinator
-from multiraft.ranges.upkeep.held_peers import watch_held_peers
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
 from multiraft.ranges.upkeep.switch import Switch
@@ -113,6 +111,8 @@ async def open_database(
                 node, machines, may_be_older=is_store, large_values=large_values, prefix=function_prefix
             ) as database,
         ):
+            upper = node.cluster.host.upper
+            machines.runner.on_blocked, upper.on_alarm = upper.send_alarm, machines.runner.blocks_a_peer
             await run_in_thread(unstage, config.host.data_dir)
             node.cluster.host.watch_store(
                 WatchedStore(machines.state), lambda: attrs.asdict(database.statistics())
@@ -182,8 +182,6 @@ async def running(
             }
         )
         nursery.start_soon(forget_idle_clients, proposer, machines)
-        if machines.runner.limit_s < inf and not all(each._is_ours for each in machines.functions.values()):
-            nursery.start_soon(watch_held_peers, host, machines.runner)
         await peers.refresh()
         yield database
         with trio.move_on_after(CLEANUP_S):

@@ -1,5 +1,6 @@
 """Ranges share the event loop and the threads for functions, and a slow call costs the others little."""
 
+import queue
 import subprocess
 import sys
 import threading
@@ -7,7 +8,6 @@ import time
 from collections import Counter
 from contextlib import closing, suppress
 from functools import partial
-from math import inf
 
 import pytest
 import trio
@@ -18,8 +18,7 @@ from multiraft.ranges.machine import runner
 from multiraft.ranges.machine.rations import RETURN_S, TURN_S, Pace, Turns
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.requests import tasks
-from multiraft.ranges.upkeep.held_peers import watch_held_peers
-from tests.ranges.hosts import add, config, listed, until
+from tests.ranges.hosts import add, config, listed
 from tests.ranges.simulated_cluster import simulated
 
 
@@ -304,46 +303,37 @@ async def test_the_leader_runs_the_write_that_it_sent_back(fleet, monkeypatch):
     ] == [1, 0]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
-@simulated
-async def test_a_held_peer_is_noticed_within_an_election_timeout(fleet, place):
-    hosts, watched = await leader_first(fleet), runner.Runner()
-    host = hosts[2].node.host
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch_held_peers, host, watched)
-        await trio.sleep(3)
-        assert watched.peer_silent_s == inf
-        fleet.network.block([(hosts[place], each) for each in hosts])
-        await trio.sleep(host.config.election_ticks * host.config.tick_interval_s)
-        assert watched.peer_silent_s < 1
-        await trio.sleep(10)
-        assert 9 < watched.peer_silent_s < 11
-        fleet.network.unblock_all()
-        await until(lambda: watched.peer_silent_s == 0)
-        await until(lambda: watched.peer_silent_s == inf)
-        nursery.cancel_scope.cancel()
-
-
-async def test_a_quick_function_leaves_the_event_loop_while_it_may_hold_a_peer():
+async def test_only_a_function_that_blocks_a_peer_leaves_the_event_loop_and_only_meanwhile(clock):
+    other = function("other")(lambda _: "ran")
     with closing(runner.Runner()) as own:
-        own.start(60)
-        own.in_worker(lambda worker: worker.call(add, Item(b"k"), [1]))
-        own.peer_silent_s = add.timeout_s
-        with pytest.raises(Rejected):
-            own.call(add, Item(b"k"), [1])
-        own.led_s = {1: 60.0, 2: 1.0}
-        own.admits(1, returns=True)
-        assert own.call(add, Item(b"k"), [1]) == 1, "this write has had no other leader"
-        own.switch(1)  # a transaction in a convoy
-        with pytest.raises(Rejected):
-            own.call(add, Item(b"k"), [1])
-        for group, is_write in ((1, False), (2, True)):
-            own.admits(group, returns=is_write)
+        own.start(0.25)
+        own.in_worker(lambda worker: (worker.call(add, Item(b"k"), [1]), worker.call(other, Item(b"k"), [])))
+        own.blocks_a_peer("add")
+        own.blocks_a_peer("unknown here")
+        assert own.call(other, Item(b"k"), []) == "ran"
+        for _ in range(2):
             with pytest.raises(Rejected):
                 own.call(add, Item(b"k"), [1])
-        own.peer_silent_s = 2 * add.timeout_s
+            clock[0] += 2
+            own.in_worker(lambda worker: worker.call(add, Item(b"k"), [1]))
         assert own.call(add, Item(b"k"), [1]) == 1
+
+
+async def test_a_call_that_blocks_the_event_loop_is_announced_again_and_again():
+    @function("stuck", timeout_s=None)
+    def stuck(_, count):
+        for _ in range(count):
+            assert announced.get(timeout=30) == "stuck"
+
+    announced = queue.SimpleQueue()
+    with closing(runner.Runner()) as own:
+        own.start(0.05)
+        own.on_blocked = announced.put
+        while True:
+            own.in_worker(lambda worker: worker.call(stuck, Item(b"k"), [0]))
+            with suppress(runner.Diverted):  # a pause of this machine made it look slow
+                own.call(stuck, Item(b"k"), [3])
+                break
 
 
 @pytest.mark.parametrize("kind", ["function", "in turn", "reader"])

@@ -97,6 +97,10 @@ class Pace:
         if now >= self.until:
             self.is_quick = True
 
+    def blocks_a_peer(self, until: float) -> None:
+        """Another host is blocked in this function. Its call may come here next."""
+        self.is_quick, self.until = False, max(self.until, until)
+
     def forgives(self, now: float, took_s: float) -> bool:
         """Whether a short hold of the loop is a lone one, as from a garbage collection or a busy machine."""
         is_lone, self._forgives_at = now >= self._forgives_at, now + PENALTY_FACTOR * took_s

@@ -34,6 +34,10 @@ HOLD_FACTOR, HOLD_S = 1.25, 1.0
 """A function can hold a host for so many times its timeout and so much more, as the watchdog is late."""
 SHORT_FACTOR: Final = 4
 """So many times the limit of a quick run are an election timeout."""
+ALARM_FACTOR: Final = SHORT_FACTOR / 2
+"""A call that blocks the loop is announced after each half of an election timeout, so before any failover."""
+ALARMED_FACTOR: Final = 3 * SHORT_FACTOR
+"""An announcement holds for three election timeouts: a deposed leader proposes its calls again afterwards."""
 OTHER_FIRST_RUN_S: Final = 2.0
 """How long a first run waits for that of another function, which may share its cache or be endless."""
 DIVERTED_S: Final = 10.0
@@ -64,8 +68,8 @@ class Runner:
 
     Attributes:
         limit_s: After this, a request on the event loop starts no further call. Infinite in a worker.
-        peer_silent_s: Since a peer stopped answering, perhaps held by a function. Infinite if none has.
-        led_s: For how long this host has led each range, less the time for a deposed leader's retries.
+        on_blocked: Gets the name of a function that is blocking the event loop, repeatedly and in another
+            thread. Other hosts need it for `blocks_a_peer`.
     """
 
     def __init__(self) -> None:
@@ -74,9 +78,9 @@ class Runner:
         """Its address, for errors."""
         self.turns, self.limit_s = Turns(), inf
         self._watchdog: Watchdog | None = None
-        self.peer_silent_s = self._quick_s = inf
-        self.led_s: dict[GroupId, float] = {}
-        self._evaluates = False
+        self._quick_s = inf
+        self.on_blocked: Callable[[str], None] = lambda _name: None
+        self._last_called: AnyFunction | None = None
         self.on_trial: set[str] = set()
         """Functions that are being run only to time them."""
         self._diverted_at = -inf
@@ -87,7 +91,19 @@ class Runner:
     def start(self, limit_s: float) -> None:
         """Protect the current event loop until `close`."""
         self.limit_s, self._loop = limit_s, trio.lowlevel.current_trio_token()
-        self._watchdog, self._quick_s = Watchdog(TICK_S), limit_s
+        self._watchdog, self._quick_s = Watchdog(TICK_S, ALARM_FACTOR * limit_s, self._announce), limit_s
+
+    def _announce(self) -> None:
+        if (function := self._last_called) is not None and not function._is_ours:
+            self.on_blocked(function.name)
+
+    def blocks_a_peer(self, name: str) -> None:
+        """Run a function in workers while it blocks another host.
+
+        That host's callers fail over with the same call, and two blocked hosts can be a quorum.
+        """
+        if (pace := self._paces.get(name)) is not None:  # otherwise its first run is in a worker anyway
+            pace.blocks_a_peer(perf_counter() + ALARMED_FACTOR * self._quick_s)
 
     def close(self) -> None:
         if self._watchdog is not None:
@@ -105,12 +121,10 @@ class Runner:
 
     def admits(self, group: GroupId, *, returns: bool = False) -> bool:
         """Whether a range may start a request on the event loop now. See `Turns.admits`."""
-        self._evaluates = returns  # only a leader sends requests back
         return self.turns.admits(group, perf_counter(), returns)
 
     def switch(self, group: GroupId) -> None:
         """Count the following calls for this range. Any of its replicas may run them."""
-        self._evaluates = False
         self.turns.switch(group)
 
     def has_diverted(self) -> bool:
@@ -126,8 +140,10 @@ class Runner:
         name, key, watchdog, first_run = function.name, item.key, self._watchdog, None
         pace = self._paces.get(name) or self._paces.setdefault(name, Pace(is_ours=function._is_ours))
         if self._loop is not None:
-            if not pace.is_quick or self.peer_silent_s < inf:
-                self._check_may_hold(function, pace)
+            if not pace.is_quick:
+                now = self._diverted_at = perf_counter()
+                raise Diverted(None if now < pace.until else name)
+            self._last_called = function
         elif watchdog is not None and not pace.has_run:
             first_run = self._await_first_run(function, pace)
         turns, began = self.turns, perf_counter()
@@ -167,16 +183,6 @@ class Runner:
                 if before_s < TURN_S / 10 <= turns.spent_s:  # not in every turn: it costs a system call
                     self._loop.run_sync_soon(self._next_turn)
         raise Rejected(*outcome)
-
-    def _check_may_hold(self, function: AnyFunction, pace: Pace) -> None:
-        """Raise `Diverted` if the call has to run in a worker."""
-        # With a silent peer, this may be a retry of the call that holds it. Two held hosts can be a quorum.
-        # But a write runs only at its leader, so it has held nobody if that was this host all along.
-        led_s = self.led_s.get(self.turns.group, 0.0) if self._evaluates else 0.0
-        may_be_retry = not function._is_ours and max(self.peer_silent_s, led_s) < _longest_s(function)
-        if may_be_retry or not pace.is_quick:
-            now = self._diverted_at = perf_counter()
-            raise Diverted(None if pace.is_quick or now < pace.until else function.name)
 
     def _await_first_run(self, function: AnyFunction, pace: Pace) -> ExitStack | None:
         """No other run may see a cache that the first has half filled. The first gets locks to release."""

@@ -40,10 +40,15 @@ def _deliver() -> None:
 
 
 class Watchdog:
-    """Watches the calls of the thread that made it."""
+    """Watches the calls of the thread that made it.
 
-    def __init__(self, tick_s: float) -> None:
+    Args:
+        on_hold: Called in the watching thread after each `hold_s` of one call. It must not raise.
+    """
+
+    def __init__(self, tick_s: float, hold_s: float = 0, on_hold: Callable[[], None] | None = None) -> None:
         self._tick_s = tick_s
+        self._hold_ticks, self._on_hold = max(2, round(hold_s / tick_s)), on_hold
         self._target = ctypes.c_ulong(threading.get_ident())
         self._lock, self._closed = threading.Lock(), threading.Event()
         self._thread: threading.Thread | None = None
@@ -124,6 +129,8 @@ class Watchdog:
                 number, ticks, fired, locking, imports = self._number, 0, 0, 0, safe_points.Imports()
             ticks += 1
             timeout_s = self._timeout_s
+            if timeout_s and self._on_hold is not None and not ticks % self._hold_ticks:
+                self._on_hold()
             # The call may have begun just before its first tick.
             if timeout_s and (ticks - 1) * self._tick_s >= timeout_s and ticks >= fired + TICKS_MIN:
                 target = self._target.value
