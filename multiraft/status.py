@@ -222,6 +222,8 @@ class HostHealth:
     """How long the oldest request has waited for admission."""
     limited_by: str | None = attrs.field(default=None, kw_only=True)
     """While this host is overloaded: `cpu`, `disk`, or a group as in `group 7`."""
+    calls_time_out: bool = attrs.field(default=False, kw_only=True)
+    """Whether callers give up in that overload. They do not in a bulk load, which only waits its turn."""
 
     @property
     def overload(self) -> str | None:
@@ -237,7 +239,8 @@ class HostHealth:
 
         `failing` if a group is leaderless or stopped, or the host is stalled or not serving. `degraded` if a
         replica is missing, differs or is stopped elsewhere, a host lacks functions, the disk is full, a peer
-        is stalled, a host is slow, this one is overloaded, a clock is wrong or a certificate has expired.
+        is stalled, a host is slow, calls time out in this one's overload, a clock is wrong or a certificate
+        has expired.
         """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
@@ -251,7 +254,7 @@ class HostHealth:
             or self.disk
             or self.clock_outliers
             or self.slow_hosts
-            or self.limited_by
+            or self.calls_time_out
         )
         expired = any(left <= 0 for name, left in self.certificates.items() if name.endswith(".cert"))
         return "degraded" if degraded or expired or self.stalled_peers else "healthy"

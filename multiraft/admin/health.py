@@ -5,7 +5,20 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from multiraft.admin.kinds import COUNT, ID, Address, Choice, Field, Many, Maybe, Number, Open, Record, Text
+from multiraft.admin.kinds import (
+    COUNT,
+    ID,
+    Address,
+    Choice,
+    Field,
+    Flag,
+    Many,
+    Maybe,
+    Number,
+    Open,
+    Record,
+    Text,
+)
 from multiraft.admin.status import KEYS, MEMBERS_MAX, plain, with_keys
 from multiraft.host.host import Host
 from multiraft.status import RANGES_MAX, TROUBLES_MAX, HostHealth, Trouble
@@ -104,6 +117,7 @@ HEALTH: Final = Record(
         Field("queue_delay_s", _SECONDS, "How long the oldest request has waited for admission."),
         Field("limited_by", Maybe(Text()), "While this host is overloaded: cpu, disk, or as in `group 7`."),
         Field("overload", Maybe(Text()), "These two in words, or null."),
+        Field("calls_time_out", Flag(), "Whether callers give up in that overload."),
         Field("stalled", Maybe(Text()), "Which storage of this host has stopped responding. Null: none."),
         Field("stalled_peers", Many(Address(), HOSTS_MAX), "Other hosts that report stalled storage."),
         Field(

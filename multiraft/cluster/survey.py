@@ -261,7 +261,8 @@ def _library_version(groups: Iterable[Group]) -> str | None:
 def _problems(health: HostHealth, address: str) -> list[str]:
     slow = health.slow_hosts.get(address)
     found = [text for text in (health.serves_nothing, health.stalled, health.disk, slow) if text]
-    found += filter(None, [health.overload])
+    if health.calls_time_out and health.overload:
+        found.append(health.overload)
     if (ahead_s := health.clock_outliers.get(address)) is not None:
         found.append(f"its clock is {abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}")
     expired = (name for name, left in health.certificates.items() if left <= 0 and name.endswith(".cert"))

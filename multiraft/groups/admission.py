@@ -10,14 +10,17 @@ elections, and fewer of them would be no quicker.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import OrderedDict, deque
+from collections.abc import Set
 from itertools import islice
 from math import inf
+from operator import itemgetter
 from typing import Final, Protocol
 
 from multiraft.groups.slack import Slack
 from multiraft.interfaces import Clock
-from multiraft.runtime.patience import Patience
+from multiraft.runtime.patience import NEWEST, OLDEST, RATE_S, Patience
 from multiraft.types import GroupId
 
 DELAY_S_MIN, DELAY_S_MAX, TIMEOUT_PART = 0.05, 0.32, 0.23
@@ -31,19 +34,19 @@ LOOK_S, LATE_S = 0.01, 0.003
 """The event loop counts as busy while a timer of the first length is late by the second."""
 BUSY_PART, BUSY_S = 0.6, 0.15
 """The host is busy if it was for this part of about so long."""
-RATE_S, HEADROOM = 0.7, 1.75
-"""The limit is at most this multiple of what ends within the target, at the rate of about so long."""
+HEADROOM: Final = 1.75
+"""The limit is at most this multiple of what ends within the target."""
 WARM_S: Final = 2.0
 """After so long without requests, as on a host that has just got its leaders, the rate lags for as long."""
 LAPSE_S: Final = 2.0
 """A request that takes longer no longer counts. It waits for something else, perhaps for one in a line."""
 IDLE_S: Final = 5.0
 """After this long without requests, the limit says nothing about the next ones."""
-LEFT_PART: Final = 0.05
-"""Fewer callers than this part may give up without a lower limit."""
 SLOW_OWNER_S: Final = 1.0
 """How long an owner counts as the cause of a backlog."""
 OVERLOAD_S: Final = 3.0
+STANDING_S: Final = 0.2
+"""A queue with a shorter delay is only a burst."""
 SWEEP_S, SWEEP_PART = 0.05, 0.03
 """The least time between two searches for callers that have left, and the most of the time that they take."""
 SAMPLED_OWNERS: Final = 16
@@ -82,13 +85,24 @@ class Host(Protocol):
 class Ticket:
     """Requests in progress that started together. They may take `stretch` times the target."""
 
-    __slots__ = ("_admission", "_age_s", "_aged_at", "_among", "_count", "_owner", "_since", "stretch")
+    __slots__ = (
+        "_admission",
+        "_age_s",
+        "_aged_at",
+        "_among",
+        "_count",
+        "_owner",
+        "_since",
+        "_waited_s",
+        "stretch",
+    )
 
     def __init__(self, admission: Admission, owner: GroupId | None) -> None:
         self._admission, self._owner, self._since = admission, owner, admission._now
         self._count, self.stretch, self._age_s, self._aged_at = 0, 1.0, 0.0, -inf
         self._among = min(admission.limit, admission.running + admission.waiting + 1)
         """About how many are in progress with them."""
+        self._waited_s = admission._waited_s
 
     def end(self, count: int = NO_LIMIT) -> None:
         """So many have ended, or all."""
@@ -119,6 +133,8 @@ class Admission:
         latency_s: How long requests are in progress. Slow ones weigh more, so cheap ones do not hide them.
         delay_s: How long the oldest request has waited.
         is_batching: The event loop is busy, mostly with requests that have several steps.
+        unavailable: Owners that cannot answer at all. Their requests are no load: they neither wait here nor
+            count, and their timeouts say nothing about this host.
     """
 
     def __init__(self, host: Host) -> None:
@@ -126,9 +142,12 @@ class Admission:
         self.patience = Patience()
         self.lines: OrderedDict[GroupId, deque[tuple[float, Queued]]] = OrderedDict()
         self.limit: float = LIMIT_FIRST
+        self.unavailable: Set[GroupId] = frozenset()
         self.running = self.waiting = self._ended = 0
         self.due_at = self._timer_at = inf
         self.latency_s = self.delay_s = 0.0
+        self._waited_s = 0.0
+        """How long the request that is just starting has waited."""
         self._tickets: dict[Ticket, None] = {}
         self._held: dict[GroupId, int] = {}
         self._slow: dict[GroupId, float] = {}
@@ -137,9 +156,10 @@ class Admission:
         self._now = self._looked_at = self._swept_at = self._filled_at = self._ended_at = host.clock.now()
         self._ages = self._squares = self._among = 0.0
         """Sums over the requests that have ended since the last look."""
-        self._rate, self._left, self._stretch, self._slack = 0.0, 0.0, 1.0, Slack()
+        self._rate, self._stretch, self._slack = 0.0, 1.0, Slack()
         self._overload: tuple[str | None, float] = None, 0.0
-        self._overload_until = self._warm_at = -inf
+        self._overload_until = self._timeouts_until = self._warm_at = -inf
+        self._standing_since = self._stood_at = -inf
         self._shared: Ticket | None = None
         self._last_owner: GroupId = 0
         self.is_batching, self._sweep_s = False, SWEEP_S
@@ -151,6 +171,8 @@ class Admission:
 
     def room(self, owner: GroupId) -> int:
         """How many of the owner's requests may start now. If none, they must `wait`."""
+        if self.unavailable and owner in self.unavailable:
+            return LIMIT_FIRST
         if self.waiting:
             return 0 if owner in self.lines else self._extra(owner)
         return int(self.limit) - self.running if self.running + 1 <= self.limit else self._extra(owner)
@@ -159,6 +181,8 @@ class Admission:
         if self.due_at == inf:
             self._wake()
         ticket = Ticket(self, owner)
+        if self.unavailable and owner in self.unavailable:
+            return ticket
         ticket._count = count
         self._tickets[ticket] = None
         if owner is not None:
@@ -168,6 +192,8 @@ class Admission:
 
     def join(self, owner: GroupId, count: int) -> Ticket:
         """A cheaper `enter`, if exactly `count` are ended later. While nothing waits, tickets are shared."""
+        if self.unavailable and owner in self.unavailable:
+            return Ticket(self, owner)
         self._last_owner = owner
         if self.waiting or self._now < self._swept_at + SLOW_OWNER_S:
             return self.enter(owner, count)
@@ -188,8 +214,7 @@ class Admission:
             self.due_at = 0.0
 
     def gives_up_after(self, seconds: float, count: int = 1) -> None:
-        self._left += count
-        self.patience.gave_up(seconds, self._now)
+        self.patience.gave_up(seconds, self._now, count)
 
     def open(self) -> None:
         """The host stops: start everything, so that it ends as other requests do."""
@@ -257,13 +282,11 @@ class Admission:
     def was_in_vain(self, ticket: Ticket, owner: GroupId) -> None:
         """Its caller has left while it was in progress. If its group is led elsewhere, nothing else tells."""
         age_s = self._now - ticket._since
-        if age_s < DELAY_S_MIN:
+        if age_s < DELAY_S_MIN or owner in self.unavailable:
             return
         self._slow[owner] = self._now
-        if self.patience.seconds(self._now) < inf:
-            self._left += 1
-        else:
-            self.gives_up_after(age_s + self.delay_s)
+        self.patience.was_in_vain(self._now)
+        self.gives_up_after(ticket._waited_s + age_s)
 
     def _drop(self, owner: GroupId, request: Queued, since: float) -> None:
         if owner in self._slow:
@@ -277,7 +300,13 @@ class Admission:
             owner in self._slow or self._host.shares_worker(owner) or self._host.waits_for_worker(owner)
         ):
             return LIMIT_FIRST
-        return max(0, self._share() - self._held.get(owner, 0))
+        held = self._held.get(owner, 0)
+        if self._abandoned and 0 < held <= self._count_abandoned(owner):
+            return 1  # only the end of a later request shows that these have ended
+        return max(0, self._share() - held)
+
+    def _count_abandoned(self, owner: GroupId) -> int:
+        return sum([each._count for each in self._abandoned.get(owner, ())])
 
     def _share(self) -> int:
         if not self.waiting or (self._tickets and next(iter(self._tickets))._owner is None):
@@ -331,7 +360,7 @@ class Admission:
 
     def _timeout_s(self) -> float:
         """That of the callers, if more than a few give up."""
-        return self.patience.seconds(self._now) if self._left > LEFT_PART * self._rate * RATE_S else inf
+        return self.patience.seconds(self._now)
 
     def _target_s(self) -> float:
         timeout_s = self._timeout_s()
@@ -345,7 +374,8 @@ class Admission:
 
     def _adjust(self, passed_s: float) -> None:
         ended, self._ended = self._ended, 0
-        self._left /= 1 + passed_s / RATE_S
+        self.patience.ended += ended
+        self.patience.update_rate(self._now)
         if ended:  # and not meanwhile: a long batch would look like a high rate when it ends
             since_s = self._now - self._ended_at
             self._rate += (ended - self._rate * since_s) / (max(RATE_S, self.latency_s) + since_s)
@@ -396,6 +426,10 @@ class Admission:
                 del self.lines[owner]
         self.waiting -= len(gone)
         self._sweep_s = min(SLOW_OWNER_S / 2, max(SWEEP_S, (self._read_clock() - began) / SWEEP_PART))
+        if self.delay_s > STANDING_S:
+            if now > self._stood_at + OVERLOAD_S:
+                self._standing_since = now
+            self._stood_at = now
         if self.delay_s >= DELAY_S_MIN and self._is_busy():
             self._note_overload()
         for each in gone:  # last, as they may queue others
@@ -415,7 +449,9 @@ class Admission:
             return
         if self.running < limit:
             self._filled_at = now
-        while lines and (self.running < limit or self._share() or self._worker_load >= BUSY_PART):
+        while lines and (
+            self.running < limit or self._share() or self._abandoned or self._worker_load >= BUSY_PART
+        ):
             if passed >= len(lines):
                 if not is_choosy or self.running >= limit:
                     return
@@ -425,17 +461,20 @@ class Admission:
             room = max(1, free // len(lines)) if free > 0 else self._extra(owner)
             lines.move_to_end(owner)
             oldest_s, newest_s = now - line[0][0], now - line[-1][0]
-            is_oldest = room > 0 and patience.takes_oldest(oldest_s, newest_s, now)
-            if not room or (is_choosy and not is_oldest and patience.is_hopeless(newest_s, now)):
+            ahead = min(self.waiting, len(line) * len(lines))
+            most_s = patience.choose(oldest_s, newest_s, ahead, limit, now) if room else NEWEST
+            if not room or (is_choosy and most_s < newest_s and patience.is_hopeless(newest_s, now)):
                 passed += 1
                 continue
-            since, request = line.popleft() if is_oldest else line.pop()
+            since, request = line.popleft() if most_s == OLDEST else _take_first_since(line, now - most_s)
             passed = 0
             self.waiting -= 1
             if not line:
                 del lines[owner]
             if request.listening:
+                self._waited_s = now - since
                 request.start(room)
+                self._waited_s = 0.0
             else:
                 self._drop(owner, request, since)
 
@@ -447,10 +486,20 @@ class Admission:
         limit = f"group {owner}" if owner and is_alone else "cpu"
         self._overload = "disk" if self._disk_load >= BUSY_PART else limit, self.delay_s
         self._overload_until = self._now + OVERLOAD_S
+        if self.patience.has_losses(self._now):
+            self._timeouts_until = self._overload_until
+
+    def causes_timeouts(self) -> bool:
+        """Whether more than a few callers give up in the `overload`. A queue of patient ones harms none."""
+        return self._read_clock() < self._timeouts_until
 
     def may_wait_in_vain(self) -> bool:
-        """Otherwise the lines are the best place to wait: they leave the host no gaps."""
-        return self.patience.seconds(self._now) < inf or self.delay_s > LAPSE_S
+        """Otherwise the lines are the best place to wait: they leave the host no gaps.
+
+        The callers of a new queue have not shown yet whether they are patient.
+        """
+        is_new = self.delay_s > STANDING_S and self._now < self._standing_since + OVERLOAD_S
+        return is_new or self.patience.seconds(self._now) < inf or self.delay_s > LAPSE_S
 
     def overload(self) -> tuple[str | None, float]:
         """What requests wait for, and for how long: "cpu", "disk", a group, or None if they hardly wait.
@@ -458,3 +507,13 @@ class Admission:
         It lasts a little, because the queue comes and goes when clients hold requests back.
         """
         return self._overload if self._read_clock() < self._overload_until else (None, self.delay_s)
+
+
+def _take_first_since(line: deque[tuple[float, Queued]], time: float) -> tuple[float, Queued]:
+    """Remove the oldest request that has arrived since then; without one, the newest."""
+    if line[-1][0] < time:
+        return line.pop()
+    at = bisect_left(line, time, key=itemgetter(0))
+    taken = line[at]
+    del line[at]
+    return taken

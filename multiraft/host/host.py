@@ -374,7 +374,7 @@ class Host(RecoveryCalls):
         return bool(await waiter.wait())
 
     def missed_ticks(self) -> dict[str, int | None]:
-        """For the database: how long each host that shares a range has been due to answer a heartbeat.
+        """How long each host that shares a range has been due to answer a heartbeat.
 
         None: the two exchange none, as neither leads the other. Hosts without a link are left out.
         """
@@ -1075,6 +1075,7 @@ class Host(RecoveryCalls):
             slow_hosts=self._scheduler.slowness.slow_hosts(self.address),
             queue_delay_s=queue_delay_s,
             limited_by=limited_by,
+            calls_time_out=self._scheduler.admission.causes_timeouts(),
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )

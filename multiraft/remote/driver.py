@@ -94,9 +94,9 @@ class Semaphore:
     """It does not yield while a place is free. With one place it keeps the order; else see `Patience`."""
 
     def __init__(self, driver: Driver, places: int = 1) -> None:
-        self._driver, self._free = driver, places
+        self._driver, self._places, self._free = driver, places, places
         self._waiting: OrderedDict[Signal, float] = OrderedDict()
-        self._patience, self._is_lock = Patience(), places == 1
+        self._patience = Patience()
 
     async def __aenter__(self) -> None:
         if self._free:
@@ -112,17 +112,27 @@ class Semaphore:
             raise
 
     async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
-        if not self._waiting:
+        patience, waiting = self._patience, self._waiting
+        patience.ended += 1
+        if not waiting:
             self._free += 1
             return
-        now, times = time.monotonic(), self._waiting.values()
+        now, times = time.monotonic(), waiting.values()
         oldest_s, newest_s = now - next(iter(times)), now - next(reversed(times))
-        if kind is not None and not issubclass(kind, Exception) and self._patience.seconds(now) == math.inf:
+        if kind is not None and not issubclass(kind, Exception):
+            patience.was_in_vain(now)
             # In a standing queue each caller gets its place just before it gives up. This is only a first
-            # guess: the oldest may have no timeout, and could never outlast one that grows with its wait.
-            self._patience.gave_up(oldest_s, now)
-        is_oldest = self._is_lock or self._patience.takes_oldest(oldest_s, newest_s, now)
-        wake(self._waiting.popitem(last=not is_oldest)[0])
+            # estimate: the oldest may have no timeout, and could never outlast one that grows with its wait.
+            patience.gave_up(oldest_s if patience.seconds(now) == math.inf else patience.usual_s, now)
+        most_s = patience.choose(oldest_s, newest_s, len(waiting), self._places, now)
+        if self._places == 1:
+            signal = next(iter(waiting))
+        elif newest_s <= most_s:
+            signal = next(each for each, since in waiting.items() if now - since <= most_s)
+        else:
+            signal = next(reversed(waiting))
+        del waiting[signal]
+        wake(signal)
 
 
 class _TrioSignal:

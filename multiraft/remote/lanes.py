@@ -35,7 +35,9 @@ class Lane(Generic[R]):
         self.count = self.size = 0
         self.patience = Patience()
         self.window: float | None = None
-        self._crowded, self._until = SpanMap(False), 0.0
+        self._until = self._asked_at = 0.0
+        self._crowded_at = SpanMap(-inf)
+        """When the host last named each span in a `SlowDown`."""
         self._gave_up_at = -inf
 
     def is_slowed(self) -> bool:
@@ -43,35 +45,51 @@ class Lane(Generic[R]):
 
     def limit(self, usual: int) -> int:
         if self.window is not None and not self.is_slowed():
-            self.window, self._crowded = None, SpanMap(False)
+            self.window, self._crowded_at = None, SpanMap(-inf)
         return usual if self.window is None else min(usual, int(self.window))
 
     def due(self, usual: int) -> list[R]:
         """The queued requests to send now, in order. There must be some."""
+        self.patience.update_rate(time.monotonic())
         room = self.limit(usual) - self.count
         if self.window is None and len(self.queue) <= room:
             return [*self.queue]
         return self._choose(min(room, len(self.queue)))
 
     def _choose(self, count: int) -> list[R]:
-        now, first, last = time.monotonic(), list[R](), list[R]()
-        older, newer = iter(self.queue), reversed(self.queue)
-        oldest, newest = next(older), next(newer)
+        now, patience = time.monotonic(), self.patience
+        first, timely, last = list[R](), list[R](), list[R]()
+        chosen: set[R] = set()
+        # Each of these passes through the queue once, and skips what the others have taken.
+        from_oldest, from_timely, from_newest = (
+            (each for each in order if each not in chosen)
+            for order in (self.queue, self.queue, reversed(self.queue))
+        )
+        oldest, newest = next(from_oldest), next(from_newest)
         is_choosy = self.window is not None and self.count > 0 and now < self._gave_up_at + SLOW_S
-        for _ in range(count):
-            if self.patience.takes_oldest(now - oldest.queued_at, now - newest.queued_at, now):
-                first.append(oldest)
-                oldest = next(older, oldest)
-            elif is_choosy and self.patience.is_hopeless(now - newest.queued_at, now):
+        while len(chosen) < count:
+            oldest = next(from_oldest) if oldest in chosen else oldest
+            newest = next(from_newest) if newest in chosen else newest
+            oldest_s, newest_s = now - oldest.queued_at, now - newest.queued_at
+            taken = len(chosen)
+            most_s = patience.choose(oldest_s, newest_s, len(self.queue) - taken, self.count + taken, now)
+            if oldest_s <= most_s:
+                first.append(request := oldest)
+            elif newest_s <= most_s:
+                request = next((each for each in from_timely if now - each.queued_at <= most_s), newest)
+                timely.append(request)
+            elif is_choosy and patience.is_hopeless(newest_s, now):
                 break  # the host could not tell that it has waited here
             else:
-                last.append(newest)
-                newest = next(newer, newest)
-        return first + last[::-1]  # the host takes the last to arrive for the newest
+                last.append(request := newest)
+            chosen.add(request)
+        return first + timely + last[::-1]  # the host takes the last to arrive for the newest
 
     def gave_up(self, request: R) -> None:
         now = self._gave_up_at = time.monotonic()
         self.patience.gave_up(now - request.queued_at, now)
+        if request not in self.queue:
+            self.patience.was_in_vain(now)
 
     def answered(self) -> None:
         """While others wait. If the window lapsed now, the host would get them all at once."""
@@ -81,11 +99,12 @@ class Lane(Generic[R]):
             self._until = now + SLOW_S
 
     def slow_down(self, asked: SlowDown) -> None:
-        self._crowded.update((start, end, True) for start, end in asked.spans)
+        now = self._asked_at = time.monotonic()
+        self._crowded_at.update((start, end, now) for start, end in asked.spans)
         # The constant favours small windows, so that clients come to equal ones.
         self.window = min(self.window or self.count, self.count) * asked.factor + WINDOW_MIN
-        self._until = time.monotonic() + SLOW_S
+        self._until = now + SLOW_S
 
     def spares(self, key: bytes | None) -> bool:
-        """Whether a request has no part in the overload."""
-        return key is None or not self._crowded.get(key)
+        """Whether a request has no part in the overload: the host has not named its span of late."""
+        return key is None or self._crowded_at.get(key) < self._asked_at - SLOW_S

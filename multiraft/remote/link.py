@@ -190,7 +190,7 @@ class Link:
     def _withdraw(self) -> None:
         ids, self._abandoned = self._abandoned[:WITHDRAWN_MAX], self._abandoned[WITHDRAWN_MAX:]
         self._withdrew_at = time.monotonic()
-        timeout_s = min(self._lanes[CALLS].patience.seconds(self._withdrew_at), POST_S_MAX)
+        timeout_s = min(self._lanes[CALLS].patience.usual_s, POST_S_MAX)
         message = Withdraw(ids, self._unsent, int(1000 * timeout_s)) if self._unsent else Withdraw(ids)
         self._unsent = 0
         self._send(Request(message, ENDS, self._remote.attempt_s))
@@ -246,6 +246,7 @@ class Link:
             return
         lane, size = self._lanes[request.lane], len(request.body)
         lane.count -= 1
+        lane.patience.ended += 1
         lane.size -= size
         self._size -= size
         if request.connection is not None:

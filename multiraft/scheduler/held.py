@@ -53,4 +53,4 @@ class HeldGroup:
         # No need to wait until a caller has left. One that was cancelled at once has the timeout -inf.
         if now - began > timeout_s / 4 > 0:
             self._admission.gives_up_after(timeout_s)
-        return deadline - now < min(2 * self._admission.latency_s, timeout_s / 2) or not listens(waiter)
+        return deadline - now < min(1.5 * self._admission.latency_s, timeout_s / 2) or not listens(waiter)

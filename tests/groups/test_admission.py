@@ -275,10 +275,13 @@ def test_a_window_shrinks_on_request_grows_with_replies_and_lapses(monkeypatch):
         lane.answered()
     assert lane.limit(1000) > small
     lane.slow_down(SlowDown(0.0, []))
+    assert not lane.spares(b"b")
     for _ in range(10):  # it lasts while it holds requests back
         clock.time += 1
         assert 0 < lane.limit(1000) < 100
         lane.answered()
+    lane.slow_down(SlowDown(0.0, [(b"m", None)]))
+    assert [lane.spares(key) for key in (b"b", b"z")] == [True, False]
     clock.time += 60
     assert (lane.limit(1000), lane.spares(b"b")) == (1000, True)
 
@@ -388,9 +391,13 @@ async def test_health_status_and_metrics_name_the_limit(fleet, monkeypatch, limi
     await until(lambda: service.admission.delay_s > 0.5)
     health, limits = await shown()
     assert (health["limited_by"], limits) == (limit, [limit])
-    assert health["verdict"] != "healthy"
+    assert (health["verdict"], health["calls_time_out"]) == ("healthy", False), "these callers are patient"
     assert health["queue_delay_s"] > 0.5
     assert f"{named} is the limit" in verdict_line(health)
+    calls += [service.start(timeout_s=0.2) for _ in range(300)]
+    await until(service.admission.causes_timeouts)
+    health, _ = await shown()
+    assert (health["verdict"], health["calls_time_out"]) == ("degraded", True)
     await outcomes(calls)
     await trio.sleep(4)
     health, limits = await shown()

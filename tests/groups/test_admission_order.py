@@ -1,0 +1,130 @@
+"""Admission times out no call that its host has time for."""
+
+from math import inf
+
+import pytest
+import trio
+
+from multiraft.groups.admission import LIMIT_FIRST, Admission
+from multiraft.runtime.patience import NEWEST, OLDEST, Patience
+from tests.groups.passes import Passes
+from tests.ranges.simulated_cluster import simulated
+from tests.sim.surges import BUSY, CAPACITY, LIGHT, WAYS, open_service, outcomes
+from tests.sim.test_surges import surge
+from tests.tiers import variants
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 3
+
+
+def start_pool(service, workers):
+    """Each worker makes one call after the other. Returns a list that gets each call's start and success."""
+
+    async def work(number):
+        await trio.sleep(2 * number / workers)
+        for turn in range(1000):
+            began = trio.current_time()
+            with trio.move_on_after(TIMEOUT_S) as scope:
+                await service.write(b"%b%d-%d" % (BUSY, number, turn))
+            calls.append((began, not scope.cancelled_caught))
+
+    calls = []
+    for number in range(workers):
+        service.fleet.nursery.start_soon(work, number)
+    return calls
+
+
+async def assert_none_fails(calls, seconds):
+    since = trio.current_time()
+    await trio.sleep(seconds + TIMEOUT_S)
+    results = [is_done for began, is_done in calls if since <= began < since + seconds]
+    assert results.count(False) == 0
+    assert len(results) > 0.8 * CAPACITY * seconds
+
+
+@pytest.mark.parametrize("in_order_s", variants([1.2, 1.8], in_ci=[1.8]))
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_a_pool_within_its_timeout_recovers_from_a_hang(fleet, monkeypatch, way, in_order_s):
+    service = await open_service(fleet, monkeypatch, way)
+    calls = start_pool(service, round(in_order_s * CAPACITY))
+    await assert_none_fails(calls, 4)
+    service.process.spend(TIMEOUT_S + 0.2)
+    await trio.sleep(TIMEOUT_S + 10)
+    assert not all(is_done for _, is_done in calls)
+    await assert_none_fails(calls, 5)
+
+
+@pytest.mark.parametrize("way", ["machine", "connected call"])
+@simulated
+async def test_a_few_impatient_callers_do_not_upset_the_pool(fleet, monkeypatch, way):
+    async def probe():
+        for _ in range(100):
+            service.start(timeout_s=0.3)
+            await trio.sleep(0.5)
+
+    service = await open_service(fleet, monkeypatch, way)
+    calls = start_pool(service, round(1.8 * CAPACITY))
+    await trio.sleep(3)
+    fleet.nursery.start_soon(probe)
+    await assert_none_fails(calls, 10)
+
+
+@pytest.mark.parametrize("load", variants([1.25, 1.5], in_ci=[1.25]))
+@pytest.mark.parametrize("way", ["machine", "connected machine", "call", "connected transact"])
+@simulated
+async def test_a_mild_overload_is_not_served_in_order_and_too_late(fleet, monkeypatch, way, load):
+    service = await open_service(fleet, monkeypatch, way)
+    await service.offer(load, 4)
+    goodput, later = await surge(service, load)
+    assert goodput > 0.7
+    assert later == 1
+
+
+def test_no_timeout_is_guessed_from_a_long_queue():
+    patience = Patience()
+    assert patience.choose(60, 0, 10_000, 10, now=100) == OLDEST
+    assert patience.seconds(100) == inf
+
+
+def test_while_callers_give_up_the_order_depends_on_whether_the_queue_fits():
+    patience = Patience()
+    for step in range(500):
+        patience.ended += 1
+        assert patience.choose(1.9, 0, 190, 20, now=step / 100) == OLDEST
+    patience.gave_up(2, 5, count=20)
+    assert patience.choose(1.9, 0, 140, 20, now=5) == pytest.approx(1.5, abs=0.01)
+    assert patience.choose(1.9, 0, 160, 20, now=5) == NEWEST
+
+
+def test_abandoned_requests_do_not_keep_out_the_one_that_would_end_them():
+    admission = Admission(Passes())
+    tickets = [admission.enter(1) for _ in range(LIMIT_FIRST)]
+    for ticket in tickets:
+        assert not admission.room(1)
+        ticket.abandon()
+    assert admission.room(1) == 1
+    with admission.enter(1):
+        assert not admission.room(1)
+    assert not admission.running
+
+
+@pytest.mark.parametrize("way", WAYS[1:])
+@simulated
+async def test_calls_to_a_lost_range_are_no_load(fleet, monkeypatch, way):
+    service = await open_service(fleet, monkeypatch, way, hosts=3, cost_s=0.001)
+    await fleet.place(1, fleet.hosts[1])
+    await fleet.place(2, fleet.hosts[0])
+    fleet.network.block([(fleet.hosts[1], each) for each in fleet.hosts])
+    fleet.nursery.start_soon(service.offer, 0.6, 14, BUSY, 0.8)
+    await trio.sleep(7)
+    service.process.spend(0.3)
+    await trio.sleep(1)
+    healthy = await service.offer(0.6, 4, LIGHT)
+    assert await outcomes(healthy) == {"done": len(healthy)}
+    assert max(each.took_s for each in healthy) < 0.2
+    assert (await service.host.health()).limited_by is None
+    fleet.network.unblock_all()
+    await trio.sleep(6)
+    assert not service.admission.unavailable
