@@ -82,6 +82,7 @@ class Patience:
         return self._losses.per_s(now) > LEFT_PART * max(1.0, self._rate)
 
     def gave_up(self, waited_s: float, now: float, count: int = 1) -> None:
+        waited_s = max(0.0, waited_s)  # a host's `now` is the start of its pass
         self._losses.add(now, count)
         if self.has_losses(now):
             self._until = now + MEMORY_S

@@ -88,6 +88,12 @@ def test_no_timeout_is_guessed_from_a_long_queue():
     assert patience.seconds(100) == inf
 
 
+def test_a_caller_may_leave_within_the_pass_in_which_it_came():
+    patience = Patience()
+    patience.gave_up(-0.001, now=5)
+    assert patience.seconds(5) == 0
+
+
 def test_while_callers_give_up_the_order_depends_on_whether_the_queue_fits():
     patience = Patience()
     for step in range(500):
