@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
+from itertools import islice
 from math import inf
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -58,6 +59,8 @@ class Lane(Generic[R]):
 
     def _choose(self, count: int) -> list[R]:
         now, patience = time.monotonic(), self.patience
+        if patience.seconds(now) == inf:
+            return [*islice(self.queue, max(0, count))]
         first, timely, last = list[R](), list[R](), list[R]()
         chosen: set[R] = set()
         # Each of these passes through the queue once, and skips what the others have taken.
