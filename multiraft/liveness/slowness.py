@@ -255,6 +255,8 @@ class Slowness:
                 log.warning("this host is much slower than its peers", reason=reason)
             host.slow, self._still_slow_s = reason, max(SYNC_S_MIN, own.sync_s / 2)
         is_still_behind = own.lag_s > 0 and (host.slow or "").startswith(SLOW_APPLY)
+        if is_still_behind and not own.cause:  # it is reported for as long as it lags
+            self._own = own._replace(cause=APPLY, cause_s=self._entry.typical)
         if is_slow or is_still_behind or own.sync_s >= self._still_slow_s:
             self._hold.until = now + self._hold_s
         elif host.slow is not None and (now >= self._hold.until or self._is_needed(host.slow)):

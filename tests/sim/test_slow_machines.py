@@ -101,6 +101,18 @@ async def test_a_slow_follower_leads_if_no_other_can(fleet, monkeypatch, how):
             await until(lambda: leads(other))
 
 
+@simulated
+async def test_a_slow_host_is_reported_for_as_long_as_it_lags(fleet, monkeypatch):
+    leader, behind, other = await start(fleet, monkeypatch)
+    behind.cost_s = 0.05
+    await leader.node.group(1).propose_many([b"x"] * 800)
+    await trio.sleep(10)
+    for each in (leader, other):  # no host is faster any more
+        each.stop(power_lost=False)
+    await trio.sleep(10)
+    assert (await behind.node.health()).slow_hosts[behind.address].startswith(SLOW_APPLY)
+
+
 @pytest.mark.parametrize("threads", THREADS)
 @pytest.mark.parametrize("through", [0, 1], ids=["leader", "follower"])
 @simulated

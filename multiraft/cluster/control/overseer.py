@@ -61,9 +61,10 @@ from multiraft.groups.group import Group
 from multiraft.host.asking import try_call
 from multiraft.logs import get_logger
 from multiraft.moved import gained_fields
-from multiraft.protocols import CALLS_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL
+from multiraft.protocols import APPLY_LAG_PROTOCOL, CALLS_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 from multiraft.statistics import Durations, Timings
+from multiraft.status import SLOW_APPLY, SLOW_CPU
 from multiraft.types import GroupId, MemberId, Role
 
 REPORT: Final = "cluster-report"
@@ -297,7 +298,10 @@ class Overseer:
         elif not_ready is None:
             not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
             self._reconciler.bulletin.note_room(is_filling=not_ready is not None)
-            not_ready = ALSO.join(filter(None, (self._host.slow, not_ready))) or None
+            slow = self._host.slow
+            if slow is not None and directory.older_host(APPLY_LAG_PROTOCOL) is not None:
+                slow = slow.replace(SLOW_APPLY, SLOW_CPU)  # its planner would take the disk for full
+            not_ready = ALSO.join(filter(None, (slow, not_ready))) or None
         is_current = directory.older_host(PLACEMENT_PROTOCOL) is None
         merges = await self._verdicts.current(self._router.table.settings or Settings()) if is_current else {}
         self._loads.look()
