@@ -112,7 +112,7 @@ async def open_database(
             ) as database,
         ):
             upper = node.cluster.host.upper
-            machines.runner.on_blocked, upper.on_alarm = upper.send_alarm, machines.runner.blocks_a_peer
+            machines.runner.on_blocked, upper.on_alarm = upper.send_alarm, partial(_hear_alarm, machines)
             await run_in_thread(unstage, config.host.data_dir)
             node.cluster.host.watch_store(
                 WatchedStore(machines.state), lambda: attrs.asdict(database.statistics())
@@ -120,6 +120,12 @@ async def open_database(
             yield database
     finally:
         machines.close()
+
+
+def _hear_alarm(machines: RangeMachines, name: str) -> None:
+    """Another host is blocked in the function of that name."""
+    if (function := machines.functions.get(name)) is not None:
+        machines.runner.blocks_a_peer(function)
 
 
 def _claim_directory(data_dir: str, path: str) -> None:

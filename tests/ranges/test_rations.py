@@ -303,13 +303,15 @@ async def test_the_leader_runs_the_write_that_it_sent_back(fleet, monkeypatch):
     ] == [1, 0]
 
 
-async def test_only_a_function_that_blocks_a_peer_leaves_the_event_loop_and_only_meanwhile(clock):
+@pytest.mark.parametrize("has_run", [True, False])
+async def test_only_a_function_that_blocks_a_peer_leaves_the_event_loop_and_only_meanwhile(clock, has_run):
     other = function("other")(lambda _: "ran")
     with closing(runner.Runner()) as own:
         own.start(0.25)
-        own.in_worker(lambda worker: (worker.call(add, Item(b"k"), [1]), worker.call(other, Item(b"k"), [])))
-        own.blocks_a_peer("add")
-        own.blocks_a_peer("unknown here")
+        own.in_worker(lambda worker: worker.call(other, Item(b"k"), []))
+        if has_run:
+            own.in_worker(lambda worker: worker.call(add, Item(b"k"), [1]))
+        own.blocks_a_peer(add)
         assert own.call(other, Item(b"k"), []) == "ran"
         for _ in range(2):
             with pytest.raises(Rejected):

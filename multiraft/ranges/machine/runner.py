@@ -97,13 +97,13 @@ class Runner:
         if (function := self._last_called) is not None and not function._is_ours:
             self.on_blocked(function.name)
 
-    def blocks_a_peer(self, name: str) -> None:
+    def blocks_a_peer(self, function: AnyFunction) -> None:
         """Run a function in workers while it blocks another host.
 
         That host's callers fail over with the same call, and two blocked hosts can be a quorum.
         """
-        if (pace := self._paces.get(name)) is not None:  # otherwise its first run is in a worker anyway
-            pace.blocks_a_peer(perf_counter() + ALARMED_FACTOR * self._quick_s)
+        pace = self._paces.setdefault(function.name, Pace(is_ours=function._is_ours))
+        pace.blocks_a_peer(perf_counter() + ALARMED_FACTOR * self._quick_s)
 
     def close(self) -> None:
         if self._watchdog is not None:
