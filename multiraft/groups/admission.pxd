@@ -6,6 +6,7 @@ cdef class Ticket:
     cdef public Admission _admission
     cdef public int64_t _count
     cdef public double stretch, _since, _among, _age_s, _aged_at, _waited_s
+    cdef public bint _is_exempt
     cdef public object _owner
 
     cpdef end(self, int64_t count=*)

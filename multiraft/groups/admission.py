@@ -91,6 +91,7 @@ class Ticket:
         "_aged_at",
         "_among",
         "_count",
+        "_is_exempt",
         "_owner",
         "_since",
         "_waited_s",
@@ -102,7 +103,7 @@ class Ticket:
         self._count, self.stretch, self._age_s, self._aged_at = 0, 1.0, 0.0, -inf
         self._among = min(admission.limit, admission.running + admission.waiting + 1)
         """About how many are in progress with them."""
-        self._waited_s = admission._waited_s
+        self._waited_s, self._is_exempt = admission._waited_s, False
 
     def end(self, count: int = NO_LIMIT) -> None:
         """So many have ended, or all."""
@@ -213,6 +214,12 @@ class Admission:
             self._host.need_pass()
             self.due_at = 0.0
 
+    def exempt(self, ticket: Ticket) -> None:
+        """A request from `enter` has turned out to need an unavailable owner too."""
+        if ticket in self._tickets:
+            self._release(ticket, ticket._count, True)
+        ticket._count, ticket._is_exempt = 0, True
+
     def gives_up_after(self, seconds: float, count: int = 1) -> None:
         self.patience.gave_up(seconds, self._now, count)
 
@@ -282,7 +289,7 @@ class Admission:
     def was_in_vain(self, ticket: Ticket, owner: GroupId) -> None:
         """Its caller has left while it was in progress. If its group is led elsewhere, nothing else tells."""
         age_s = self._now - ticket._since
-        if age_s < DELAY_S_MIN or owner in self.unavailable:
+        if age_s < DELAY_S_MIN or ticket._is_exempt or owner in self.unavailable:
             return
         self._slow[owner] = self._now
         self.patience.was_in_vain(self._now)

@@ -11,11 +11,14 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import trio
 
 from multiraft.runtime.patience import Patience
+
+STUCK_FACTOR: Final = 4
+"""A caller that holds a `Place` for this multiple of the usual time would not have ended with more time."""
 
 Callback = Callable[[], None]
 Job = Callable[[], Coroutine[Any, Any, None]]
@@ -97,6 +100,8 @@ class Semaphore:
         self._driver, self._places, self._free = driver, places, places
         self._waiting: OrderedDict[Signal, float] = OrderedDict()
         self._patience = Patience()
+        self.usual_hold_s = 0.0
+        """How long a `Place` is held by callers that do not give up."""
 
     async def __aenter__(self) -> None:
         if self._free:
@@ -133,6 +138,28 @@ class Semaphore:
             signal = next(reversed(waiting))
         del waiting[signal]
         wake(signal)
+
+
+class Place:
+    """Holds a place of a semaphore, for work that an unavailable range can stop.
+
+    Such a caller gives up however early it starts. If that counted as overload, the newest would go first,
+    and hold their places for their whole timeouts.
+    """
+
+    def __init__(self, semaphore: Semaphore) -> None:
+        self._semaphore, self._since = semaphore, 0.0
+
+    async def __aenter__(self) -> None:
+        await self._semaphore.__aenter__()
+        self._since = time.monotonic()
+
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        semaphore, held_s = self._semaphore, time.monotonic() - self._since
+        if kind is None:
+            semaphore.usual_hold_s += (held_s - semaphore.usual_hold_s) / 8
+        is_stuck = held_s > STUCK_FACTOR * semaphore.usual_hold_s
+        await semaphore.__aexit__(None if is_stuck else kind)
 
 
 class _TrioSignal:

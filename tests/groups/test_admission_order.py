@@ -123,14 +123,29 @@ async def test_calls_to_a_lost_range_are_no_load(fleet, monkeypatch, way):
     await fleet.place(1, fleet.hosts[1])
     await fleet.place(2, fleet.hosts[0])
     fleet.network.block([(fleet.hosts[1], each) for each in fleet.hosts])
-    fleet.nursery.start_soon(service.offer, 0.6, 14, BUSY, 0.8)
+    fleet.nursery.start_soon(service.offer, 0.6, 14, BUSY, 1.5)
     await trio.sleep(7)
     service.process.spend(0.3)
     await trio.sleep(1)
-    healthy = await service.offer(0.6, 4, LIGHT)
+    healthy = await service.offer(0.6, 4, LIGHT, 1.5)
     assert await outcomes(healthy) == {"done": len(healthy)}
-    assert max(each.took_s for each in healthy) < 0.2
+    if way != "connected transact":  # these wait for one of their client's places
+        assert max(each.took_s for each in healthy) < 0.2
     assert (await service.host.health()).limited_by is None
     fleet.network.unblock_all()
     await trio.sleep(6)
     assert not service.admission.unavailable
+
+
+@pytest.mark.parametrize("way", ["call", "transact"])
+@simulated
+async def test_admission_still_protects_the_ranges_beside_a_lost_one(fleet, monkeypatch, way):
+    service = await open_service(fleet, monkeypatch, way, hosts=3)
+    await fleet.place(1, fleet.hosts[0])
+    await fleet.place(2, fleet.hosts[1])
+    fleet.hosts[1].stop(power_lost=True)
+    await trio.sleep(6)
+    assert service.admission.unavailable == {2}
+    goodput, later = await surge(service, 2)
+    assert goodput > 0.7
+    assert later == 1

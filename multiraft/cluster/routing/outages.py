@@ -21,8 +21,6 @@ SILENT_S: Final = 2.0
 """An overloaded host misses its peers for moments, and then needs admission most."""
 RECHECK_S: Final = 5.0
 """While the same hosts are unreachable, the whole routing table is read only this often."""
-ANY_RANGE: Final = 0
-"""Admission's owner of transactions that have named no key yet. Any of them may need a lost range."""
 
 
 def without_quorum(rows: Iterable[GroupRow], silent: Container[str]) -> set[GroupId]:
@@ -47,5 +45,4 @@ async def watch_outages(router: Router, admission: Admission) -> None:
         silent = {address for address, at in since.items() if now >= at + SILENT_S}
         if silent != last_silent or now >= recheck_at:
             last_silent, recheck_at = silent, now + RECHECK_S
-            lost = without_quorum(router.table.groups.values(), silent) if silent else set()
-            admission.unavailable = lost | {ANY_RANGE} if lost else lost
+            admission.unavailable = without_quorum(router.table.groups.values(), silent) if silent else set()

@@ -21,7 +21,7 @@ from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
 from multiraft.ranges.transactions.transaction import Body, Catalog, Transaction
 from multiraft.remote import wire
-from multiraft.remote.driver import Semaphore
+from multiraft.remote.driver import Place, Semaphore
 from multiraft.remote.failures import Failed, reported, uncertain
 from multiraft.remote.hosts import Retry
 from multiraft.remote.link import CALLS, ENDS, POLLS, QUIET_S, READS, Link, Request
@@ -42,7 +42,7 @@ async def transact(
     retry.may_be_direct = key is None  # nothing can bar a lost commit with the caller's key
     try:
         while True:
-            async with hosts.transactions:
+            async with Place(hosts.transactions):
                 if (link := hosts.link()).hello is None and retry.may_be_direct and hosts.has_hinted_links():
                     kind = _Session  # after a failover, only those without a hint wait for the new link
                 else:
