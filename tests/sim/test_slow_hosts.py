@@ -195,7 +195,7 @@ def test_hosts_of_an_earlier_release_do_not_count_as_faster():
 
 @pytest.mark.parametrize("seed", range(3))
 def test_invariants_hold_and_service_returns_with_a_slow_host_among_other_faults(seed, caplog):
-    plan = attrs.evolve(draw_plan(seed), faults=("break", "transfer"), hosts=3, sync_s=0.002, fault_s=10.0)
+    plan = attrs.evolve(draw_plan(seed), faults=("break", "transfer"), hosts=3, sync_s=0.002, fault_s=20.0)
     cluster = Cluster(attrs.evolve(plan, change_every_s=0.0))  # or the slow host may lose its groups
     cluster.hosts[0].disk_factor = 50
     cluster.run()  # raises Violation

@@ -49,7 +49,8 @@ class Scene(TenantFleet):
 
     async def set_boundary(self, key, is_wanted):
         def is_done():
-            return (self.node.router.table.find(key).key_range.start == key) == is_wanted
+            row = self.node.router.table.find(key)  # none while only one side of a split has reported
+            return row is not None and (row.key_range.start == key) == is_wanted
 
         if not is_done():
             self.model.possible["split" if is_wanted else "merge", key] += 1
