@@ -95,9 +95,10 @@ def a_leader_that_beats_rarely_is_followed() -> None:
     stage.restart(b, **SHORT, heartbeat_ticks=1)
     stage.run(5.0)
     term = stage.term()
-    stage.run(20.0)
+    for _ in range(80):  # B would attach again at each heartbeat, so one look is not enough
+        stage.run(0.25)
+        _require(stage.group(b).attached_to is not None, "B follows it")
     _require(stage.term() == term and stage.leads(a), "nobody stood against a leader that all hear")
-    _require(stage.group(b).attached_to is not None, "B follows it")
 
 
 def hosts_of_different_versions_understand_each_other() -> None:
