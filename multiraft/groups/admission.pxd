@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t
 cdef class Ticket:
     cdef public Admission _admission
     cdef public int64_t _count
-    cdef public double stretch, _since, _among, _age_s, _aged_at, _waited_s
+    cdef public double stretch, _since, _among, _age_s, _aged_at, _waited_s, _owner_since
     cdef public bint _is_exempt
     cdef public object _owner
 

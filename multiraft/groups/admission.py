@@ -93,6 +93,7 @@ class Ticket:
         "_count",
         "_is_exempt",
         "_owner",
+        "_owner_since",
         "_since",
         "_waited_s",
         "stretch",
@@ -104,6 +105,15 @@ class Ticket:
         self._among = min(admission.limit, admission.running + admission.waiting + 1)
         """About how many are in progress with them."""
         self._waited_s, self._is_exempt = admission._waited_s, False
+        self._owner_since = self._since
+        """Since when it has waited for its owner. Infinite while it waits for its caller."""
+
+    def waits_for_caller(self) -> None:
+        """As a transaction does in its body. If the caller gives up there, no group is to blame."""
+        self._owner_since = inf
+
+    def waits_for_owner(self) -> None:
+        self._owner_since = self._admission._now
 
     def end(self, count: int = NO_LIMIT) -> None:
         """So many have ended, or all."""
@@ -291,7 +301,8 @@ class Admission:
         age_s = self._now - ticket._since
         if age_s < DELAY_S_MIN or ticket._is_exempt or owner in self.unavailable:
             return
-        self._slow[owner] = self._now
+        if self._now - ticket._owner_since >= DELAY_S_MIN:
+            self._slow[owner] = self._now
         self.patience.was_in_vain(self._now)
         self.gives_up_after(ticket._waited_s + age_s)
 

@@ -101,7 +101,7 @@ class Semaphore:
         self._waiting: OrderedDict[Signal, float] = OrderedDict()
         self._patience = Patience()
         self.usual_hold_s = 0.0
-        """How long a `Place` is held by callers that do not give up."""
+        """How long the slower callers that do not give up have held a `Place` of late."""
 
     async def __aenter__(self) -> None:
         if self._free:
@@ -157,7 +157,8 @@ class Place:
     async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         semaphore, held_s = self._semaphore, time.monotonic() - self._since
         if kind is None:
-            semaphore.usual_hold_s += (held_s - semaphore.usual_hold_s) / 8
+            # Not the average: in a standing queue only the quick ones succeed.
+            semaphore.usual_hold_s = max(held_s, semaphore.usual_hold_s * (1 - 1 / 256))
         is_stuck = held_s > STUCK_FACTOR * semaphore.usual_hold_s
         await semaphore.__aexit__(None if is_stuck else kind)
 

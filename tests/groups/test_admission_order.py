@@ -82,6 +82,42 @@ async def test_a_mild_overload_is_not_served_in_order_and_too_late(fleet, monkey
     assert later == 1
 
 
+async def open_with_slow_bodies(fleet, monkeypatch, way, body_s):
+    """Transactions on `BUSY` keys wait for something outside the database."""
+
+    async def write(name):
+        async def body(tx):
+            await tx.get(name)
+            if name.startswith(BUSY):
+                await trio.sleep(body_s)
+            tx.put(name, b"1")
+
+        await service.client.transact(body)
+
+    service = await open_service(fleet, monkeypatch, way)
+    service.write = write
+    return service
+
+
+@pytest.mark.parametrize(("body_s", "slow_load", "quick_load"), [(0.6, 1.6, 0), (0.3, 3, 3)])
+@simulated
+async def test_slow_bodies_keep_their_client_s_places_busy(fleet, monkeypatch, body_s, slow_load, quick_load):
+    service = await open_with_slow_bodies(fleet, monkeypatch, "connected transact", body_s)
+    fleet.nursery.start_soon(service.offer, quick_load, 7, LIGHT)
+    await service.offer(slow_load, 3)
+    calls = await service.offer(slow_load, 4)
+    assert (await outcomes(calls))["done"] > 0.7 * 4 * 64 / body_s
+
+
+@simulated
+async def test_bodies_that_outlast_their_callers_hold_up_no_others(fleet, monkeypatch):
+    service = await open_with_slow_bodies(fleet, monkeypatch, "transact", 0.6)
+    fleet.nursery.start_soon(service.offer, 0.4, 8, BUSY, 0.5)
+    await service.offer(1.6, 4)
+    calls = await service.offer(1.6, 4)
+    assert await outcomes(calls) == {"done": len(calls)}
+
+
 def test_no_timeout_is_guessed_from_a_long_queue():
     patience = Patience()
     assert patience.choose(60, 0, 10_000, 10, now=100) == OLDEST
@@ -129,8 +165,8 @@ async def test_calls_to_a_lost_range_are_no_load(fleet, monkeypatch, way):
     await trio.sleep(1)
     healthy = await service.offer(0.6, 4, LIGHT, 1.5)
     assert await outcomes(healthy) == {"done": len(healthy)}
-    if way != "connected transact":  # these wait for one of their client's places
-        assert max(each.took_s for each in healthy) < 0.2
+    # A connected transaction waits for one of its client's places.
+    assert max(each.took_s for each in healthy) < (0.5 if way == "connected transact" else 0.2)
     assert (await service.host.health()).limited_by is None
     fleet.network.unblock_all()
     await trio.sleep(6)

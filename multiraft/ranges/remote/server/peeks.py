@@ -29,6 +29,7 @@ class Turn:
         self._peeking, self._name, self._owner, self.owned = peeking, name, owner, owned
         self.ticket = peeking.admission.enter(owner)
         self.ticket.stretch = STEPS_STRETCH
+        self.ticket.waits_for_caller()
         owned.add(self)
 
     def cancel(self) -> None:
@@ -64,6 +65,8 @@ class Committing:
 
     def __init__(self, peeking: Peeking, coordinator: Coordinator, name: bytes, waiter: Waiter) -> None:
         self._peeking, self._coordinator, self._name, self._waiter = peeking, coordinator, name, waiter
+        if (turn := peeking.turns.get(name)) is not None:
+            turn.ticket.waits_for_owner()
 
     @property
     def listening(self) -> bool:
@@ -77,8 +80,9 @@ class Committing:
     def fail(self, error: Exception) -> None:
         if isinstance(error, WatchConflict):
             self._coordinator.conflicts += 1
-            if self._name in self._peeking.turns:
-                self._peeking.turns[self._name].has_conflicted = True
+            if (turn := self._peeking.turns.get(self._name)) is not None:
+                turn.has_conflicted = True
+                turn.ticket.waits_for_caller()
         else:
             self._peeking.end(self._name)
         self._waiter.fail(error)
