@@ -13,7 +13,7 @@ import attrs
 from multiraft.testing.simulator.world import Violation
 from tests.sim.database_model import ADDED_MAX, LEASES, VALUES, Impossible, Model, Slot, State
 
-NODES_MAX = 100_000
+NODES_MAX = 500_000
 UNKNOWN_COST = 12
 """Another order of the last so many operations is tried before one more unknown outcome counts as applied."""
 ROUNDING_MS = 3
