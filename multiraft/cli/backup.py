@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
@@ -361,7 +362,13 @@ def _save_missing_groups(
         click.echo(more, err=as_json)
         return INCOMPLETE
     files = groups_in(folder)
-    if (key := first_lacking(files) if all_keys else _first_unsaved(files, ranges)) is not None:
+    if all_keys:
+        key = first_lacking(files)
+    else:
+        # While the directory group has no leader, the table lacks the ranges that are split off.
+        here = [row["keys"] for row in [*rows.values(), *api.groups()] if row.get("keys")]
+        key = _first_unsaved(files, [*ranges.values(), *((each["start"], each["end"]) for each in here)])
+    if key is not None:
         raise HostRefused(
             f"{folder} lacks the keys from {key!r} on, because ranges split or merged during the backup: "
             "start again with another directory"
@@ -369,15 +376,19 @@ def _save_missing_groups(
     return DONE
 
 
-def _first_unsaved(files: dict[int, Path], ranges: dict[int, tuple[str, str | None]]) -> bytes | None:
+def _first_unsaved(files: dict[int, Path], ranges: list[tuple[str, str | None]]) -> bytes | None:
     """The first key that has a range and no file. A snapshot can show a split before the table does."""
-    saved, owned = Cover(), Cover()
+    saved = Cover()
     for _, head in saved_heads(files).values():
         if head.key_range is not None:
             saved.add(Piece(head.key_range))
-    for start, end in ranges.values():
-        owned.add(Piece(KeyRange(unquote_to_bytes(start), None if end is None else unquote_to_bytes(end))))
-    return next(filter(owned.has, saved.missing([each.keys.start for each in owned.pieces])), None)
+    gaps = saved.missing([unquote_to_bytes(start) for start, _ in ranges])
+    lacking = []
+    for start, end in ranges:
+        keys = KeyRange(unquote_to_bytes(start), None if end is None else unquote_to_bytes(end))
+        at = bisect_left(gaps, keys.start)
+        lacking += [key for key in gaps[at : at + 1] if key in keys]
+    return min(lacking, default=None)
 
 
 def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, Any], api: Api) -> str | None:

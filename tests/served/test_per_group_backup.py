@@ -9,10 +9,11 @@ from tests.served.test_backup import opened
 pytestmark = pytest.mark.slow
 
 
-def test_it_fails_after_a_split_that_the_routing_table_lacks(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("lacks_parent", [False, True])
+def test_it_fails_after_a_split_that_the_routing_table_lacks(tmp_path, monkeypatch, capsys, lacks_parent):
     def split_unreported(api):
         if not listed:
-            listed.update(ranges(api))
+            listed.update(row for row in ranges(api).items() if not lacks_parent or row[1][0] == "a")
             cluster.split(b"\xff")
         return listed
 
