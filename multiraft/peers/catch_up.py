@@ -84,6 +84,8 @@ class CatchUp:
             return False
         if raft.role is not RaftRole.LEADER or answer.term != raft.term:
             return False
+        if not answer.reject and answer.index < progress.next - 1:
+            return False  # it does not end the probe
         # An answer that may commit something never waits. Snapshots have a queue of their own.
         if not raft.first_index - 1 <= _log_end(answer) < raft.committed:
             return False

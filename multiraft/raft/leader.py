@@ -254,7 +254,11 @@ def on_append_response(state: State, message: Message) -> None:
         progress.inflights.free_to(index)
         progress.silent_beats = 0
     elif progress.state is PROBE:
-        progress.become_replicate()
+        if index < progress.next - 1 and state.config.commit_notices:
+            # It answers an append from before the probe. Those behind it are on their way too.
+            progress.flow_paused = True
+        else:
+            progress.become_replicate()
     else:
         _recover_from_snapshot(state, member, progress)
     log = state.log
@@ -378,18 +382,20 @@ def on_snapshot_report(state: State, message: Message) -> None:
 def on_unreachable(state: State, message: Message) -> None:
     """What was sent ahead is probably lost: find out where to go on.
 
-    If only the last append was refused (`reject`), as too much waits for the same link, then what is in there
-    must not be sent again from the beginning: a large entry would fill it for ever. So an empty append asks
-    first, which comes behind all that.
+    If only the append behind `index` was refused (`reject`), as too much waits for the same link, then what
+    is in there must not be sent again: it would fill the link for ever. So nothing is sent until the follower
+    has acknowledged all of that, or has answered an empty append, which comes behind it.
     """
     member = message.sender
     progress = state.tracker.progress.get(member)
     if progress is None:
         _log_unknown(state, member)
         return
-    if progress.state is REPLICATE:
+    if message.reject and progress.state is not SNAPSHOT:
+        progress.wait_behind(message.index)
+        progress.flow_paused = True
+    elif progress.state is REPLICATE:
         progress.become_probe()
-        progress.flow_paused = message.reject
     if progress.state is PROBE and state.config.commit_notices:
         # Paused until it answers a heartbeat. Otherwise each proposal would read its backlog again, in vain.
         progress.flow_paused = True

@@ -121,6 +121,14 @@ class Progress:
         self.next = next_index
         self._cap_sent_commit()
 
+    def wait_behind(self, index: Index) -> None:
+        """The link refused what follows `index`, and still has all before it. Probe there, not at match."""
+        next_index = max(self.match, min(index, self.next - 1)) + 1
+        if self.state is REPLICATE:
+            self._enter(PROBE)
+        self.next = next_index
+        self._cap_sent_commit()
+
     def become_replicate(self) -> None:
         self._enter(REPLICATE)
         self.next = self.match + 1
