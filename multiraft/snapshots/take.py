@@ -52,6 +52,7 @@ from multiraft.queues.committed import Committed
 from multiraft.queues.log_batch import LogBatch
 from multiraft.queues.machine_access import MachineAccess
 from multiraft.raft.progress import ProgressState
+from multiraft.raft.trace import RaftRole
 from multiraft.types import Index, Role
 
 INITIAL_INDEX = 1
@@ -83,9 +84,10 @@ _DEFAULTS = attrs.fields(HostConfig)
 
 TAIL_BYTES = 16 << 20
 HELD_INTERVALS = 20
-"""A leader keeps the entries behind a snapshot that a member is being sent, or it would need the next one as
-soon as it has this. It also keeps those that a member lacks before its own last proposal: a snapshot in their
-place would not tell what became of that. At most so many times what may be applied between two snapshots."""
+"""A leader keeps the entries that a connected member lacks, also those behind a snapshot that it is being
+sent. Otherwise it would need the next one as soon as it has this, and might never catch up. Nor would a
+snapshot tell it what became of its own proposals. At most so many times what may be applied between two
+snapshots."""
 
 
 class _NoRoom(StorageFull):
@@ -634,19 +636,27 @@ def _tail_start(group: Group, point: Index, kept: int) -> Index:
 
 def _held(group: Group, point: Index) -> Iterator[Index]:
     """Entries above these are needed though there is a snapshot at `point`, as far as is known here."""
-    for member, progress in group.raft.progress.items():
-        intervals = HELD_INTERVALS
+    if group.raft.role is not RaftRole.LEADER:
+        return
+    base = group.raft.first_index - 1
+    for member, progress in group.raft.tracker.others:
         if progress.state is ProgressState.SNAPSHOT:
-            needed = progress.pending_snapshot
-        elif progress.match < group.proposals.last_of(member) and not group.host.disk_full:
-            route = group.routes.get(member)
-            if route is None or not route.connected:
-                continue
-            needed = progress.match
-            if not progress.recent_active:
-                intervals = 1  # it may go on in a moment, or have stopped
-        else:
+            if point - progress.pending_snapshot <= HELD_INTERVALS * group.snapshot_interval_entries:
+                yield progress.pending_snapshot
             continue
+        route = group.routes.get(member)
+        if route is None or not route.connected or group.host.disk_full:
+            continue
+        # One that has not answered of late may go on in a moment, or have stopped.
+        intervals = HELD_INTERVALS if progress.recent_active or progress.attachment is not None else 1
+        needed = progress.match
+        if needed >= group.proposals.last_of(member):
+            if needed < base and progress.state is ProgressState.PROBE:
+                needed = progress.next - 1  # as behind a snapshot that it is restoring
+            if not (route.is_heard and base <= needed < point):
+                continue
+            if group.log.bytes_after(needed) > intervals * group.snapshot_interval_bytes:
+                continue
         if point - needed <= intervals * group.snapshot_interval_entries:
             yield needed
 

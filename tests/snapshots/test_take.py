@@ -11,7 +11,7 @@ import pytest
 from multiraft.errors import SnapshotInvalid, StorageFull
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.messages import EntryKind, MessageType, Run
-from multiraft.snapshots.take import WORTH_BYTES
+from multiraft.snapshots.take import HELD_INTERVALS, WORTH_BYTES
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.types import Role
 from tests.host.machines import Journal
@@ -307,3 +307,16 @@ def test_a_transfer_writes_one_file_and_leaves_only_those_that_were_asked_for() 
     host.scheduler.make_durable(group)
     host.settle()
     assert [each.path for each in store.files(7)] == [asked.value.path]
+
+
+def test_the_log_is_kept_for_a_connected_member_that_lags():
+    stage = Stage(snapshot_interval_entries=10, snapshot_keep_entries=0, max_inflight_messages=2)
+    leader, late, _ = stage.cast()
+    stage.hold((leader, late))
+    for _ in range(50):
+        stage.write(leader)
+    assert stage.group(leader).snapshot_index > 40
+    assert stage.group(leader).raft.first_index <= stage.group(late).raft.last_index + 1
+    for _ in range(10 * HELD_INTERVALS):
+        stage.write(leader)
+    assert stage.group(leader).raft.first_index > 200, "but the log is not kept for ever"
