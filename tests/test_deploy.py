@@ -72,7 +72,7 @@ def test_pods_have_a_token_and_a_probe_port(tmp_path: Path) -> None:
     assert config.access.token == "http-token" * 4
     ports = dict(re.findall(r"name: (\w+), containerPort: (\d+)", text))
     probed = [f"0.0.0.0:{ports[name]}" for name in re.findall(r"httpGet: .*port: (\w+)", text)]
-    assert probed == [config.host.probe_http] * 2
+    assert probed == [config.host.probe_http] * 3
     assert config.redis is not None
     assert (config.redis.address, config.redis.password) == (
         f"0.0.0.0:{ports['redis']}",

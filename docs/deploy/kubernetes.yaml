@@ -64,7 +64,7 @@ spec:
     metadata:
       labels: {app: multiraft}
     spec:
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 35
       securityContext:  # what the strictest of Kubernetes' policies ("restricted") asks for
         runAsNonRoot: true
         fsGroup: 999  # the image's user
@@ -110,10 +110,16 @@ spec:
             - {name: probes, containerPort: 9001}  # cleartext even with http_tls
           readinessProbe:
             httpGet: {path: /ready, port: probes}
+          startupProbe:  # holds off the next one while the host opens its log and restores its groups
+            httpGet: {path: /health, port: probes}
+            periodSeconds: 5
+            failureThreshold: 120
           livenessProbe:
             httpGet: {path: /health, port: probes}
-            initialDelaySeconds: 10
             failureThreshold: 6
+          lifecycle:
+            preStop:  # the service stops sending new clients before the host stops listening
+              exec: {command: [sleep, "5"]}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: token, mountPath: /run/secrets/multiraft, readOnly: true}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from functools import partial
 
 import attrs
@@ -88,6 +88,11 @@ class Registry:
             OSError: The disk does not read.
             Exception: What the factory raised, if none of the program's groups runs.
         """
+        for _ in self.loading():
+            pass
+
+    def loading(self) -> Iterator[None]:
+        """`load_groups` in steps, one for each group."""
         logs = self._env.store.groups()
         if DIRECTORY in logs and not getattr(self._env.machines, "of_cluster", False):
             # A program's own machines cannot read what the cluster has proposed, and would lose its table.
@@ -96,10 +101,11 @@ class Registry:
                 where = self._scheduler.config.data_dir
                 raise ConfigError("data_dir", f"{where} belongs to a cluster: use open_cluster")
         unmade: Exception | None = None
-        for log in logs.values():
+        for log in [*logs.values()]:
             if log.group != UNKNOWN_GROUPS:
                 error = self._load(log)
                 unmade = unmade or error
+                yield
         for group in [each for each in self._groups.values() if each.meta.forgotten == PARTLY_DELETED]:
             self._scheduler.drop_group(group, GroupNotFound(group.id))
             self.keep(group)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import httpx
 import pytest
 import trio
 
@@ -22,6 +24,7 @@ from multiraft import (
     StateMachineFailed,
     open_host,
 )
+from multiraft.cli.ports import free_ports
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
 from tests.copies import copy_running
@@ -246,3 +249,50 @@ async def test_nothing_is_applied_twice_when_hundreds_of_groups_restart(tmp_path
                 applied = machine.applied
                 assert applied[:-1] == before[group]
                 assert applied == sorted(set(applied))
+
+
+async def test_probes_are_answered_while_groups_load_and_no_link_is_missed(tmp_path: Path) -> None:
+    def slow(_: int) -> Journal:
+        time.sleep(0.06)
+        loaded.append(None)
+        return Journal()
+
+    async def probe() -> None:
+        await until(lambda: bool(loaded))
+        async with httpx.AsyncClient(trust_env=False) as client:
+            assert (await client.get(f"http://{http}/health")).status_code == 200
+        answered_at.append(len(loaded))
+
+    loaded: list[None] = []
+    answered_at: list[int] = []
+    listen, http = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = config(tmp_path / "b", listen=listen, http=http)
+    async with open_host(config(tmp_path / "a"), journals) as other:
+        async with open_host(settings, journals) as host:
+            wanted = dict.fromkeys(range(1, 31), members([other, host]))
+            for each in (other, host):
+                await each.create_groups(wanted)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(probe)
+            async with open_host(settings, slow) as host:
+                await until(lambda: all(group.leader for group in host.groups.values()))
+                await until(lambda: all(peer.connected for peer in host._scheduler._sender.peers.values()))
+                await host.group(1).propose(b"x")
+    assert answered_at[0] < 30
+
+
+async def test_a_start_can_be_cancelled_while_groups_load(tmp_path: Path) -> None:
+    def slow(_: int) -> Journal:
+        time.sleep(0.06)
+        scope.cancel()
+        return Journal()
+
+    async with open_host(config(tmp_path), journals) as host:
+        for group_id in (1, 2):
+            await (await host.create_group(group_id)).propose(b"x")
+    with trio.CancelScope() as scope:
+        async with open_host(config(tmp_path), slow):
+            raise AssertionError("it has started")
+    async with open_host(config(tmp_path), journals) as host:
+        await host.group(2).propose(b"y")
+        assert [data for _, data in host.group(2).machine.entries] == [b"x", b"y"]
