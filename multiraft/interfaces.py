@@ -387,6 +387,12 @@ class GroupLog(LogReader, Protocol):
     def bytes_after(self, index: Index) -> int:
         """What the entries above `index` weigh in the log. Costs what there is of them."""
 
+    def weight_after(self, index: Index) -> int:
+        """The same as `LogUsage` counts it."""
+
+    def last_before(self, place: int) -> Index:
+        """The last entry whose record lies before a place from `LogStore.place_before`; 0: there is none."""
+
 
 class Collection(Protocol):
     """What a step of the log's collector did."""
@@ -395,9 +401,16 @@ class Collection(Protocol):
     def more(self) -> bool:
         """Another step can be done at once."""
 
-    @property
-    def laggards(self) -> Sequence[tuple[GroupId, int]]:
-        """Groups, with bytes of entries, whose snapshot would free the oldest segment."""
+
+@attrs.frozen
+class LogUsage:
+    """A log against its budget. A record weighs its bytes, and a fixed amount for its index and replay."""
+
+    weight: int
+    """Of all segments, whether their records are needed or not."""
+    budget: int
+    written: int
+    """The weight that was written since the log was opened."""
 
 
 class LogStore(Protocol):
@@ -414,8 +427,15 @@ class LogStore(Protocol):
         failed write or sync no `done` is ever called again; the failure callback is, once.
         """
 
-    def collect(self) -> Collection:
+    def usage(self) -> LogUsage: ...
+
+    def place_before(self, weight: int) -> int:
+        """The place in the log after which about so much was written. Later places are larger."""
+
+    def collect(self, *, settled: int) -> Collection:
         """A bounded step of deleting segments that no group needs.
+
+        Entries behind the place `settled` may be dropped soon, so they are not copied for the budget's sake.
 
         Raises: CorruptRecord, StorageFailed.
         """

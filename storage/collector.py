@@ -20,7 +20,7 @@ import attrs
 from multiraft.storage.batch import Batch
 from multiraft.storage.format import COMPACT, HARD_STATE
 from multiraft.storage.group import StoredGroup
-from multiraft.storage.index import STRIDE
+from multiraft.storage.index import OFFSET_BITS, RECORD_WEIGHT, STRIDE
 from multiraft.storage.segment import Segment
 from multiraft.storage.wal import Wal
 
@@ -32,7 +32,8 @@ _SEGMENTS_KEPT: Final = 4
 _PIECES_MAX: Final = 8
 """Each start ends a segment, however little is in it. A host that crashes again and again would fill its
 folder with them; above this number they are copied together if they are less than a quarter full."""
-_LAGGARD_SHARE: Final = 16
+_EARLY_PART: Final = 0.75
+"""Copying begins at this part of the budget: the log grows until the oldest segment is empty."""
 COPIES_MAX: Final = 256
 """Records written once more in one step. Read back from the disk each takes some 10 µs of the host's thread,
 whatever its weight: a megabyte of small ones took longer than a tick."""
@@ -49,13 +50,9 @@ class Collection:
 
     Attributes:
         more: Call again soon; there is work left that can be done now.
-        laggards: Groups, with bytes of entries, that pin the oldest segment with more than a
-            sixteenth of a segment. A snapshot and a compaction of these does more good than a
-            copy of their entries, which is made at the next round if nothing changed.
     """
 
     more: bool = False
-    laggards: tuple[tuple[int, int], ...] = ()
 
 
 class Collector:
@@ -64,12 +61,10 @@ class Collector:
     def __init__(self, wal: Wal, *, segment_bytes: int, total_bytes: int) -> None:
         self._wal = wal
         self._segment_bytes = segment_bytes
-        self._laggard_bytes = segment_bytes // _LAGGARD_SHARE
         self._kept_bytes = _SEGMENTS_KEPT * segment_bytes
-        self._total_bytes = max(total_bytes, self._kept_bytes)
+        self.budget = max(total_bytes, self._kept_bytes)
         self._waiting = False
         self._front = 0
-        self._round = 0
         self._cursor: Iterator[int] = iter(())
         self._current: int | None = None
         self.collected = 0
@@ -77,7 +72,7 @@ class Collector:
         self.tight = False
         """The disk is full: room is worth more than what copying costs."""
 
-    def collect(self, max_bytes: int, max_groups: int) -> Collection:
+    def collect(self, max_bytes: int, max_groups: int, settled: float) -> Collection:
         """One bounded step. Raises: CorruptRecord when what has to be copied is damaged."""
         if self._wal.failure is not None:
             return Collection()
@@ -88,9 +83,27 @@ class Collector:
             self._drop(dead)
             return Collection(more=True)
         front = next(iter(self._wal.shelf.segments.values()))
-        if front.sequence >= self._first_busy() or not self._worthwhile():
+        if front.sequence >= self._first_busy() or not self._worthwhile(_end_of(front) <= settled):
             return Collection()
         return self._copy(front, max_bytes, max_groups)
+
+    # --- the log's weight ---------------------------------------------------------------------
+
+    def weight(self) -> int:
+        return sum(map(self._weight_of, self._wal.shelf.segments.values()))
+
+    def place_before(self, weight: int) -> int:
+        """The place after which about so much was written; 0 if the log weighs less."""
+        for segment in reversed(self._wal.shelf.segments.values()):
+            own = self._weight_of(segment)
+            if weight < own:
+                return _end_of(segment) - segment.used * weight // own
+            weight -= own
+        return 0
+
+    def _weight_of(self, segment: Segment) -> int:
+        size = segment.used if segment is self._wal.active else segment.capacity
+        return size + RECORD_WEIGHT * segment.records
 
     # --- segments without anything live -------------------------------------------------------
 
@@ -117,25 +130,25 @@ class Collector:
 
     # --- what pins the oldest one -------------------------------------------------------------
 
-    def _worthwhile(self) -> bool:
+    def _worthwhile(self, is_settled: bool) -> bool:
+        """`is_settled`: no more entries of the oldest segment are about to be dropped."""
         sealed = [s for s in self._wal.shelf.segments.values() if s is not self._wal.active]
         size = sum(segment.capacity for segment in sealed)
         live = sum(segment.live for segment in sealed)
         if len(sealed) > _PIECES_MAX and 4 * size < len(sealed) * self._segment_bytes:
             return True
-        if self.tight or size + self._wal.active.capacity > self._total_bytes:
+        if is_settled and (self.tight or self.weight() > _EARLY_PART * self.budget):
             # Of what is written: room where the next batch did not fit may stay unused behind a copy, too.
             return live < sum(segment.used for segment in sealed) * _COPY_RATIO
         return size >= self._kept_bytes and live < size * _IDLE_RATIO
 
     def _copy(self, front: Segment, max_bytes: int, max_groups: int) -> Collection:
         if front.sequence != self._front:
-            self._front, self._round = front.sequence, 0
+            self._front = front.sequence
             self._begin_round()
         groups = self._wal.live_groups
         replacing = self._wal.replacing()
         batch = self._wal.batch()
-        laggards: list[tuple[int, int]] = []
         ended = False
         looked = 0
         for _ in range(max_groups):
@@ -151,10 +164,6 @@ class Collector:
             if log is None or not kinds <= _STEADY:
                 continue
             looked += len(log.rows or ()) // STRIDE
-            held = log.bytes_in(front.sequence)
-            if held > self._laggard_bytes and self._round == 0:
-                laggards.append((group, held))
-                continue
             if not self._copy_group(batch, log, front.sequence, max_bytes, kinds):
                 self._current = group  # go on with it when this batch is done
                 break
@@ -163,11 +172,10 @@ class Collector:
             self.copied_bytes += batch.bytes
             self._submit(batch)
         if ended:
-            self._round += 1
             self._begin_round()
         # Once the copies are durable the segment may be dead. Where nothing could be copied, the same segment
         # is not looked at again at once.
-        return Collection(copied or not ended, tuple(laggards))
+        return Collection(copied or not ended)
 
     def _begin_round(self) -> None:
         self._cursor = iter(list(self._wal.live_groups))
@@ -200,6 +208,11 @@ class Collector:
 
     def _done(self) -> None:
         self._waiting = False
+
+
+def _end_of(segment: Segment) -> int:
+    """As a place of the index."""
+    return segment.sequence << OFFSET_BITS | segment.used
 
 
 def _is_full(batch: Batch, max_bytes: int) -> bool:

@@ -23,6 +23,10 @@ LENGTH: Final = 4
 OFFSET_BITS: Final = 32
 OFFSET_MASK: Final = (1 << OFFSET_BITS) - 1
 
+RECORD_WEIGHT: Final = 256
+"""What a record weighs in the log's budget beside its bytes. However small it is, it takes a row here, and
+some microseconds at each start."""
+
 
 def new_rows() -> array[int]:
     return array("Q")

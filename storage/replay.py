@@ -94,6 +94,7 @@ class Replay:
             later = isinstance(error, UnknownFormat)
             raise CorruptRecord(segment.name, base + at, str(error), later=later) from None
         self.records += batch.header.records
+        segment.records += batch.header.records
 
     def _runs(self, batch: Batch, segment: Segment, base: int, at: int, left: int) -> tuple[int, int]:
         """Replay records from byte `at` on while each is one more run of proposals at the end of its

@@ -44,6 +44,8 @@ class Segment:
     """Where the next batch goes, whether or not the ones before are written yet."""
     live: int = 0
     """Bytes of records that are still needed, headers of batches left out."""
+    records: int = 0
+    """All that are durable in it, needed or not."""
 
     @property
     def sequence(self) -> int:

@@ -12,13 +12,14 @@ from typing import Final
 import attrs
 
 from multiraft.errors import CorruptRecord, StorageFailed
-from multiraft.interfaces import Files, GroupLog, Random, WriteBatch
+from multiraft.interfaces import Files, GroupLog, LogUsage, Random, WriteBatch
 from multiraft.storage.appender import Appender
 from multiraft.storage.batch import Batch, Groups
 from multiraft.storage.cache import EntryCache
 from multiraft.storage.collector import Collection, Collector
 from multiraft.storage.files import storage_error
 from multiraft.storage.format import BATCH_HEADER_BYTES, SegmentHeader
+from multiraft.storage.index import RECORD_WEIGHT
 from multiraft.storage.pace import Pace
 from multiraft.storage.reached import EndFile, LostEnd, Reached, read_reached
 from multiraft.storage.recovery import Recovered, RecoveryReport, recover
@@ -105,7 +106,16 @@ class Store:
         """
         self._wal.submit(batch, done)
 
-    def collect(self, *, max_bytes: int = 1 << 20, max_groups: int = 1000) -> Collection:
+    def usage(self) -> LogUsage:
+        written = self._appender.bytes_written + RECORD_WEIGHT * self._wal.records
+        return LogUsage(weight=self._collector.weight(), budget=self._collector.budget, written=written)
+
+    def place_before(self, weight: int) -> int:
+        return self._collector.place_before(weight)
+
+    def collect(
+        self, *, max_bytes: int = 1 << 20, max_groups: int = 1000, settled: float = math.inf
+    ) -> Collection:
         """Do a bounded piece of the collector's work; call it now and then.
 
         Looks at no more than `max_groups` groups and copies about `max_bytes` (and at least one run), or
@@ -114,7 +124,7 @@ class Store:
 
         Raises: CorruptRecord, StorageFailed when live entries cannot be read back.
         """
-        return self._collector.collect(max_bytes, max_groups)
+        return self._collector.collect(max_bytes, max_groups, settled)
 
     def tight(self, tight: bool) -> None:
         """Whether room is short: then all is copied that lets an old segment go."""
@@ -204,8 +214,8 @@ def open_store(
         segment_bytes: Size of a segment file. Default: 64 MiB. Minimum: 4 KiB. A batch that
             does not fit gets a segment of its own size, up to 1 GiB.
         cache_bytes: Budget of recent entries kept in memory, for all groups. Default: 64 MiB.
-        total_bytes: The collector copies live records out of old segments above this, as long
-            as less than seven tenths are live. Default: 1 GiB. Minimum: four segments.
+        total_bytes: The budget of `usage`. Near it, the collector copies live records out of old segments,
+            as long as less than seven tenths are live. Default: 1 GiB. Minimum: four segments.
         slow_sync_s: Writes that take this long, syncs included, are noted in `Store.pace`. Default: none.
         recovery: STRICT refuses a torn tail, SALVAGE repairs a damaged log first (repair.py).
             Default: TORN_TAIL.

@@ -1,7 +1,8 @@
 """Reads a group's applied proposals back from its log.
 
-Readers pull, so a slow one holds no memory and does not delay compaction. Waiting readers are not pending
-work of the group, which can therefore quiesce.
+Readers pull, so a slow one holds no memory and does not delay the compaction at a snapshot interval. Only the
+log's budget spares what they are reading. Waiting readers are not pending work of the group, which can
+therefore quiesce.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 
 PAGE_BYTES: Final = 256 << 10
 PAGE_ENTRIES: Final = 1024
+READ_TIMEOUTS: Final = 5
+"""A reader that asks for no page in one or two periods of so many election timeouts does not keep up."""
 
 Mark = Split | Unite | Freeze | Thaw
 
@@ -43,6 +46,8 @@ class Tail:
         self.marks: dict[Index, Mark] = {}
         self.ends: dict[Index, bytes] = {}
         self._scanned = 0
+        self._lowest: dict[int, Index] = {}
+        """For the last two periods with reads, the lowest index after which one began."""
 
     @staticmethod
     def of(group: Group) -> Tail:
@@ -54,6 +59,21 @@ class Tail:
         """The group's keys reached to `end` until the entry at `index`."""
         first = self._group.raft.log.first_index
         self.ends = {at: each for at, each in self.ends.items() if at >= first} | {index: end}
+
+    def read_after(self, default: Index) -> Index:
+        """The lowest index after which a reader has asked for entries of late."""
+        since = self._period() - 1
+        return min((index for period, index in self._lowest.items() if period >= since), default=default)
+
+    def _note_read(self, after: Index) -> None:
+        period = self._period()
+        self._lowest[period] = min(after, self._lowest.get(period, after))
+        if len(self._lowest) > 2:
+            del self._lowest[min(self._lowest)]
+
+    def _period(self) -> int:
+        host = self._group.host
+        return host.ticks // (READ_TIMEOUTS * host.config.election_ticks)
 
     async def wait(self, after: Index) -> None:
         """Return when an entry after this index is applied."""
@@ -88,6 +108,7 @@ class Tail:
         group, log = self._group, self._group.raft.log
         if after < log.first_index - 1:
             raise EntriesCompacted(group.id, log.first_index - 1)
+        self._note_read(after)
         if after >= group.applied:
             return [], after
         at, mark = next((each for each in self.marks.items() if each[0] > after), (group.applied + 1, None))

@@ -1042,8 +1042,10 @@ class Host(RecoveryCalls):
 
     @property
     def machine_warnings(self) -> tuple[str, ...]:
-        """`slow_groups`, and up to 16 recent faults of hooks that stopped no group."""
-        return (*self.slow_groups, *self._scheduler.guard.warnings()[-16:])
+        """`slow_groups`, up to 16 recent faults of hooks that stopped no group, and which groups keep the
+        log above `max_log_bytes`."""
+        scheduler = self._scheduler
+        return (*self.slow_groups, *scheduler.guard.warnings()[-16:], *scheduler.shrinker.warnings())
 
     async def health(self, *, cached: bool = False) -> HostHealth:
         """Report unhealthy groups and unreachable hosts.

@@ -10,7 +10,8 @@ that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
 
 An *early* snapshot only shortens the replay of a slow machine after a restart. It is a file without a
 compaction record, as a crash between the two leaves it. So the log is cut no sooner than without it.
-Nobody needs it, so it stops no group if it cannot be taken or restored.
+Nobody needs it, so it stops no group if it cannot be taken or restored. Nor does one that only the log's
+budget wants (budget.py), if it cannot be taken.
 """
 
 from __future__ import annotations
@@ -65,9 +66,6 @@ SLOW_WRITES_MAX = THREADS_MAX - 1
 
 CHECKED_BYTES = 64 * 1024
 """Entries read at a time where a log is looked through."""
-
-WORTH_BYTES = 1 << 20
-"""Entries that weigh this much are worth a snapshot on a full disk."""
 
 ENTRY_OVERHEAD_BYTES = 32
 """Added to each entry when the log is compared with a snapshot, so that tiny entries do not pile up."""
@@ -130,11 +128,15 @@ class Snapshots:
         self._pinned: dict[Group, list[str]] = {}
         """Paths of received files that are not installed yet."""
         self._transferred: dict[Group, set[str]] = {}
-        """Paths of early files, and of a durable machine's files for a transfer. They go once outdated."""
+        """Paths of files that go once outdated: early ones, the budget's, a durable machine's transfers."""
         self._early: set[Group] = set()
         """Groups whose snapshot is queued or being written, and wanted only as an early one."""
-        self._never_early: set[Group] = set()
-        """Groups in which an early one has failed."""
+        self.for_budget: dict[Group, Index] = {}
+        """The same for the log's budget, and the index up to which their entries are to go."""
+        self.moved_at = 0
+        """The tick at which one of those last ended, or the first was queued."""
+        self._unable: set[Group] = set()
+        """Groups in which one of either kind has failed."""
         self._regular_bytes: dict[Group, int] = {}
         """For groups whose newest file is early: the size of the last regular one."""
         self._reserves: dict[Group, tuple[Work, int]] = {}
@@ -165,7 +167,7 @@ class Snapshots:
             self.due(group)
 
     def due(self, group: Group) -> None:
-        """The group applied as much since its last snapshot as may be between two, or holds up the log."""
+        """The group applied as much since its last snapshot as may be between two, or its state is needed."""
         if group.applied > group.snapshot_index:
             self._enqueue(group)
 
@@ -178,44 +180,50 @@ class Snapshots:
             group = host.groups.get(id_)
             if group is None or not self._may_be_early(group):
                 del seconds[id_]
-            elif group not in self._writing and group not in self._queue and _saves_time(group, seconds[id_]):
+            elif not self.is_taking(group) and _saves_time(group, seconds[id_]):
                 self._early.add(group)
                 self._queue[group] = None
         self.start()
 
     def _may_be_early(self, group: Group) -> bool:
         """Whether a restart replays the log, and the machine has snapshots at the default intervals."""
-        machine = group.machine
         return (
             group.failed is None
-            and group not in self._never_early
-            and self._access.starts_blank(machine)
-            and misgiving(machine) is None
-            and getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
-            and group.snapshot_interval_entries == _DEFAULTS.snapshot_interval_entries.default
-            and group.snapshot_interval_bytes == _DEFAULTS.snapshot_interval_bytes.default
+            and self._access.starts_blank(group.machine)
+            and self.is_able(group)
+            and not has_own_interval(group)
             and group.host.config.max_snapshot_files > 0  # or it would replace a requested file
         )
 
-    def make_room(self, group: Group) -> None:
-        """The disk is full: drop all of the group's log that its state, once durable, can do without."""
+    def is_able(self, group: Group) -> bool:
+        """Whether its machine can take and restore snapshots, as far as is known."""
+        machine = group.machine
+        return (
+            group not in self._unable
+            and misgiving(machine) is None
+            and getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
+        )
+
+    def shrink(self, group: Group, index: Index) -> None:
+        """For the log's budget: take a snapshot, then drop the entries up to `index`."""
+        if not self.for_budget:
+            self.moved_at = self._host.ticks
+        self.for_budget[group] = index
+        self._queue[group] = None
+
+    def trim(self, group: Group, index: Index) -> bool:
+        """Drop the entries up to `index` that the last snapshot covers. Returns whether there are any."""
         durable = group.machine.snapshot_on_demand
-        if group.applied > group.snapshot_index:
-            file = group.snapshot_file
-            # A file that does not fit would take the last room for a while, and free none.
-            fits = file is None or file.file_bytes < self._host.disk_free_bytes // 2
-            weight = group.log.bytes_after(0) if durable else group.bytes_since_snapshot
-            if (fits or durable) and weight >= WORTH_BYTES:
-                self._enqueue(group)
-            if durable:
-                return  # only a sync says where it stands on disk, and so how much of the tail may go
         if durable and id(group.machine) in self._host.pool.queues:
-            return  # `applied_index` might wait for the machine's current call; a later tick tries again
-        if group.raft.first_index <= group.snapshot_index and group not in self._writing:
-            point = group.log.snapshot_point
-            stands = self._applied_index(group) if durable else point.index
-            if stands is not None and min(point.index, stands) >= group.raft.first_index:
-                self._cut(group, point, stands)
+            return False  # `applied_index` might wait for the machine's current call
+        if group.raft.first_index > group.snapshot_index or group in self._writing:
+            return False
+        point = group.log.snapshot_point
+        stands = self._applied_index(group) if durable else point.index
+        if stands is None or min(point.index, stands) < group.raft.first_index:
+            return False
+        self._cut(group, point, stands, index)
+        return True
 
     def _applied_index(self, group: Group) -> Index | None:
         """None: reading it has stopped the group."""
@@ -237,13 +245,23 @@ class Snapshots:
 
     def _enqueue(self, group: Group) -> None:
         self._early.discard(group)
-        if group in self._writing or group in self._queue:
+        self.for_budget.pop(group, None)
+        if self.is_taking(group):
             return  # waiters that came too late for the capture under way get the next one
         self._queue[group] = None
         self.start()
 
-    def is_early(self, group: Group) -> bool:
-        return group in self._early
+    def is_taking(self, group: Group) -> bool:
+        return group in self._writing or group in self._queue
+
+    def may_fail(self, work: Work) -> bool:
+        """Whether the group goes on after the error in `work`, because nobody needs that capture."""
+        if work.group in self.for_budget and work.method == "sync":
+            return self._access.starts_blank(work.group.machine)  # a failed sync may have lost writes
+        return work.method in ("sync", "snapshot") and self._is_optional(work.group)
+
+    def _is_optional(self, group: Group) -> bool:
+        return group in self._early or group in self.for_budget
 
     def captured(self, work: Work) -> None:
         """The applier captured a state: write it, in a worker."""
@@ -422,7 +440,8 @@ class Snapshots:
         self._pinned.pop(group, None)
         self._transferred.pop(group, None)
         self._early.discard(group)
-        self._never_early.discard(group)
+        self.for_budget.pop(group, None)
+        self._unable.discard(group)
         self._regular_bytes.pop(group, None)
         self._reserves.pop(group, None)
         self._look_again.pop(group, None)
@@ -507,6 +526,7 @@ class Snapshots:
     ) -> None:
         """A durable machine needs no entry up to `point` any more. On disk it says that it is at `stands`."""
         if error is not None:
+            self.for_budget.pop(group, None)  # it may have lost writes, whoever asked for it
             self._failed(group, error)
         elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
             _count_anew(group, keep=max(0, group.bytes_since_snapshot - size))  # applied during the sync
@@ -515,11 +535,13 @@ class Snapshots:
             # next start that it lacks no other: `standing_of`. One that passes over proposals may lack
             # some; behind the next one that it takes, the log can be cut.
             if _lacks_nothing(group.log, stands, point.index):
-                self._cut(group, point, stands)
+                self._cut(group, point, stands, self.for_budget.get(group, 0))
         self._done(group)
 
     def _done(self, group: Group) -> None:
         self._early.discard(group)
+        if self.for_budget.pop(group, None) is not None:
+            self.moved_at = self._host.ticks
         self._writing.pop(group, None)
         if group.failed is None and (group.capture_waiters or group in self._files_wanted):
             self._queue[group] = None
@@ -539,9 +561,9 @@ class Snapshots:
         elif isinstance(error, _NoRoom):
             # Nothing is lost, and nothing of it is left: the log goes on from the snapshot before.
             failure = StorageFull(str(error))
-        elif group in self._early:
+        elif self._is_optional(group):
             failure = failure_in(group.id, "snapshot", error)
-            self._never_early.add(group)
+            self._unable.add(group)
             self._host.guard.failed(group.id, "snapshot", failure, "it gets no more early snapshots")
         elif isinstance(error, OSError):
             # The shared disk's trouble stops the host.
@@ -579,14 +601,21 @@ class Snapshots:
             self._events.emit(SnapshotTaken(group.id, file.snapshot.index, file.file_bytes))
         self._regular_bytes.pop(group, None)
         group.snapshot_index = file.snapshot.index
-        self._cut(group, file.snapshot, file.snapshot.index)
+        if group in self.for_budget and known is not file:
+            self._transferred.setdefault(group, set()).add(file.path)
+        self._cut(group, file.snapshot, file.snapshot.index, self.for_budget.get(group, 0))
 
-    def _cut(self, group: Group, point: Snapshot, stands: Index) -> None:
-        """Drop entries that nobody here needs: `point` is durable, and the machine has all up to `stands`."""
+    def _cut(self, group: Group, point: Snapshot, stands: Index, old: Index) -> None:
+        """Drop entries that nobody here needs: `point` is durable, and the machine has all up to `stands`.
+
+        The default tail keeps none up to `old`.
+        """
         # A tail stays for followers that are a little behind: entries are cheaper than a snapshot.
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
-        index = min(_tail_start(group, point.index, kept), stands)
-        index = min([index, *_held(group, point.index)])
+        index = _tail_start(group, point.index, kept)
+        if own_tail(group) is None:
+            index = max(index, min(old, point.index))
+        index = min([index, stands, *held(group, point.index)])
         index = max(index, group.raft.first_index - 1)
         self._log.compact(group, point, index, partial(self._compacted, group))
 
@@ -634,7 +663,20 @@ def _tail_start(group: Group, point: Index, kept: int) -> Index:
     return max(start, min([fits, *matched]))
 
 
-def _held(group: Group, point: Index) -> Iterator[Index]:
+def own_tail(group: Group) -> int | None:
+    """`snapshot_keep_entries`, if the program has set it."""
+    kept = group.limit("snapshot_keep_entries")
+    return None if kept == _DEFAULTS.snapshot_keep_entries.default else kept
+
+
+def has_own_interval(group: Group) -> bool:
+    return (
+        group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
+        or group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
+    )
+
+
+def held(group: Group, point: Index) -> Iterator[Index]:
     """Entries above these are needed though there is a snapshot at `point`, as far as is known here."""
     if group.raft.role is not RaftRole.LEADER:
         return

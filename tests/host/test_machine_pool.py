@@ -122,10 +122,10 @@ async def test_a_full_disk_does_not_read_applied_index_during_a_query(tmp_path):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(group.query, gate)
             await until(lambda: "query" in group.machine.calls and not snapshots.busy)
-            snapshots.make_room(group)
+            snapshots.trim(group, group.applied)
             gate.set()
         assert group.machine.calls[-1] == "query"
-        snapshots.make_room(group)
+        snapshots.trim(group, group.applied)
         assert group.machine.calls[-1] == "applied_index"
 
 

@@ -168,6 +168,7 @@ class BenchHost:
             on_failure=self._failed,
             writer=self._make_writer,
             segment_bytes=1 << 18,  # a restart reads all of it
+            total_bytes=self.config.max_log_bytes,
         )
         environment = Environment(
             clock=self,

@@ -266,8 +266,14 @@ class RecordingStore:
             if whole or len(model.terms) < SHORT:
                 state_rules.log_is_what_was_written(f"group {group}", logs[group], model)
 
-    def collect(self, *, max_bytes: int = 1 << 20, max_groups: int = 1000) -> Collection:
-        return self.real.collect(max_bytes=max_bytes, max_groups=max_groups)
+    def usage(self):
+        return self.real.usage()
+
+    def place_before(self, weight):
+        return self.real.place_before(weight)
+
+    def collect(self, **limits) -> Collection:
+        return self.real.collect(**limits)
 
     def close(self, closed: Callable[[tuple[int, int]], None] | None = None) -> None:
         self.real.close(closed)

@@ -83,7 +83,7 @@ class Follower:
 
     def make_room(self):
         self.host.scheduler.disk_full = "the disk is full"
-        self.host.scheduler._snapshots.make_room(self.group)
+        self.host.scheduler.shrinker.visit(self.group, self.host.store.place_before(0))
         self.host.scheduler.disk_full = None
 
     def restart(self):

@@ -11,7 +11,8 @@ import pytest
 from multiraft.errors import SnapshotInvalid, StorageFull
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.messages import EntryKind, MessageType, Run
-from multiraft.snapshots.take import HELD_INTERVALS, WORTH_BYTES
+from multiraft.snapshots.budget import FULL_DISK_BYTES
+from multiraft.snapshots.take import HELD_INTERVALS
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.types import Role
 from tests.host.machines import Journal
@@ -217,7 +218,7 @@ def test_a_full_disk_gets_back_the_tail_behind_a_snapshot_though_a_delete_follow
     group = host.create()
     host.tick(25)
     host.settle()
-    host.propose(group, *[bytes(WORTH_BYTES // 2)] * 4)
+    host.propose(group, *[bytes(FULL_DISK_BYTES // 2)] * 4)
     host.settle()
     heavy = group.applied
     host.propose(group, b"a delete")

@@ -32,14 +32,10 @@ def fill(store: Store, group: int, first: int, count: int, size: int = 300) -> N
         write(store, lambda b, i=index: b.append(group, [run_of(i, [b"x" * size])]))  # type: ignore[misc]
 
 
-def settle(store: Store) -> list[tuple[int, int]]:
-    laggards: list[tuple[int, int]] = []
+def settle(store: Store) -> None:
     for _ in range(200):
-        step = store.collect(max_bytes=2000, max_groups=10)
-        laggards += step.laggards
-        if not step.more and not step.laggards:
+        if not store.collect(max_bytes=2000, max_groups=10).more:
             break
-    return laggards
 
 
 def segments(files: MemoryFiles) -> list[str]:
@@ -141,7 +137,7 @@ def test_copying_and_then_dropping_is_one_piece_of_work() -> None:
     assert len(segments(files)) <= 2
 
 
-def test_a_laggard_is_named_before_its_entries_are_copied() -> None:
+def test_entries_are_not_copied_before_the_budget_has_had_its_turn() -> None:
     files = MemoryFiles()
     store = reopen(files, total_bytes=4 * SEGMENT)
     created(store, 1)
@@ -149,13 +145,10 @@ def test_a_laggard_is_named_before_its_entries_are_copied() -> None:
     fill(store, 2, 1, 4, 300)
     fill(store, 1, 1, 60)
     write(store, lambda b: b.compact(1, point(60), 60))
-    first = store.collect()
-    assert [group for group, _ in first.laggards] == [2]
-    assert first.laggards[0][1] > 4 * 300
-    copied = store.statistics().bytes_copied
-    assert copied < 1000
-    assert store.collect().laggards == ()
-    assert store.statistics().bytes_copied > copied + 4 * 300
+    assert not store.collect(settled=0).more
+    assert store.statistics().bytes_copied == 0
+    store.collect(settled=store.place_before(0))
+    assert store.statistics().bytes_copied > 4 * 300
     before = observed(store.groups())
     settle(store)
     assert segments(files)[0] != "0000000000000001.wal"

@@ -363,7 +363,7 @@ function drawLog(log, laggards) {
   facts($("log-facts"), {
     Segments: number(log.segments), Size: bytes(log.bytes), Live: bytes(log.live_bytes),
     "Reclaimable or preallocated": bytes(log.bytes - log.live_bytes),
-    "Oldest segment held by": laggards.length ? `group ${laggards.slice(0, 8).join(", ")}, until the next snapshot` : "nothing",
+    "Oldest segment held by": laggards.length ? `group ${laggards.slice(0, 8).join(", ")}` : "nothing",
   });
 }
 

@@ -1,0 +1,169 @@
+"""One budget for the log of a host: when each group is looked at, and what it gives up then. No I/O.
+
+Snapshot intervals bound the log of one group, but thousands of groups reach theirs only after days. So the
+host also goes by the age of entries. Age is measured in the weight that was written after them, where a
+record weighs its bytes and a fixed amount for the memory and the restart time that it costs.
+
+The groups are visited in rounds. A visit drops the entries that are older than `KEPT_PART` of the budget,
+after a snapshot if necessary. A round advances with the writes, and takes `ROUND_PART` of the budget. So the
+work per write is even, and no entry gets older than the sum of the two. The rest of the budget is for the
+segments at the two ends of the log, which are partly empty.
+
+A full disk is a budget of zero.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import Enum, auto
+from typing import Final
+
+import attrs
+
+from multiraft.types import Index
+
+KEPT_PART: Final = 0.25
+"""Younger entries stay, for a member that was away for a moment."""
+ROUND_PART: Final = 0.5
+"""A longer round takes fewer snapshots, and leaves more to replay after a restart."""
+VISITS_MAX: Final = 256
+"""In one tick: a few milliseconds."""
+REST_TIMEOUTS: Final = 10
+"""Election timeouts between two rounds that can free nothing of a log that is over its budget."""
+
+SNAPSHOT_WEIGHT: Final = 4096
+"""The cost of the smallest snapshot. Lighter logs are cheaper to copy, which the log's collector does."""
+REWRITE_TIMES: Final = 2
+"""A snapshot may write this multiple of the weight that it frees."""
+FULL_DISK_BYTES: Final = 1 << 20
+"""On a full disk, so much log is worth any snapshot that fits."""
+
+OWN_INTERVAL: Final = "its snapshot interval is set"
+OWN_TAIL: Final = "its snapshot_keep_entries is set"
+NO_SNAPSHOTS: Final = "its state machine cannot take or restore snapshots"
+LARGE_STATE: Final = "its state is much larger than its log"
+NO_ROOM: Final = "its snapshot would not fit on the disk"
+UNAPPLIED: Final = "its entries are not applied yet"
+MEMBER: Final = "a member is catching up"
+READER: Final = "its entries are being read"
+STOPPED: Final = "it is stopped"
+BUSY: Final = "its snapshot is waiting or being written"
+
+
+@attrs.frozen
+class GroupLogFacts:
+    """What decides about one group that has old entries."""
+
+    base: Index
+    """The entries up to here are gone."""
+    old: Index
+    """The last of the old entries."""
+    applied: Index
+    covered: Index
+    """The entries up to here can go without another snapshot."""
+    own_tail: int
+    """`snapshot_keep_entries` if the program has set it, else 0."""
+    member_needs: Index
+    """A connected member lacks the entries above this."""
+    reader_needs: Index
+    """A reader of `entries` has asked for those above this of late."""
+    weight: int
+    """Of the entries that another snapshot would cover."""
+    state_bytes: int
+    """What that snapshot would write, going by the last one."""
+    obstacle: str | None
+    """Why the budget may not ask for one."""
+
+
+class Step(Enum):
+    KEEP = auto()
+    CUT = auto()
+    """Drop entries that the last snapshot covers."""
+    SNAPSHOT = auto()
+    """Take a snapshot, then drop entries."""
+
+
+@attrs.frozen
+class Decision:
+    step: Step
+    index: Index
+    """The entries up to here are to go."""
+    reason: str | None
+    """Why old entries stay. None: none do, or too few to matter."""
+
+
+def decide(facts: GroupLogFacts, free_bytes: int | None) -> Decision:
+    """`free_bytes` is the room on a full disk, and None while it is not full."""
+    index, reason = facts.old, None
+    for limit, why in (
+        (facts.applied, UNAPPLIED),
+        (facts.applied - facts.own_tail, OWN_TAIL),
+        (facts.member_needs, MEMBER),
+        (facts.reader_needs, READER),
+    ):
+        if limit < index:
+            index, reason = limit, why
+    if index > max(facts.base, facts.covered):
+        obstacle = facts.obstacle or _why_too_large(facts, free_bytes)
+        if facts.weight >= SNAPSHOT_WEIGHT:
+            if obstacle is None:
+                return Decision(Step.SNAPSHOT, index, reason)
+            reason = obstacle
+        index = facts.covered
+    return Decision(Step.CUT if index > facts.base else Step.KEEP, index, reason)
+
+
+def _why_too_large(facts: GroupLogFacts, free_bytes: int | None) -> str | None:
+    if free_bytes is None:
+        return LARGE_STATE if facts.state_bytes > REWRITE_TIMES * facts.weight else None
+    # A file that does not fit would take the last room for a while, and free none.
+    if facts.state_bytes and facts.state_bytes >= free_bytes // 2:
+        return NO_ROOM
+    return LARGE_STATE if facts.weight < min(FULL_DISK_BYTES, 2 * facts.state_bytes) else None
+
+
+class Pace:
+    """Spreads the visits of a round over the writes, and hurries while the log is over its budget.
+
+    Attributes:
+        settled: A place in the log. Every group was visited when the entries before it were old, so what is
+            left there will stay for a while, and is worth copying.
+    """
+
+    def __init__(self, election_ticks: int) -> None:
+        self.settled = 0
+        self._election_ticks = election_ticks
+        self._written = 0
+        self._owed = 0.0
+        """Visits that the writes have called for."""
+        self._visits = 0
+        self._marks: deque[tuple[int, int]] = deque()
+        """For each tick of the last round: the visits before it, and its `horizon`."""
+        self._fruitless = 0
+        """Visits since one has dropped anything."""
+        self._rest_ticks = 0
+
+    def due(self, *, weight: int, written: int, budget: int, groups: int) -> int:
+        """How many groups to visit in this tick. `written` is all that the log has ever taken."""
+        fresh, self._written = written - self._written, written
+        if weight <= KEPT_PART * budget:
+            self._owed = 0.0
+            return 0
+        self._owed = min(groups, self._owed + groups * fresh / max(1, ROUND_PART * budget))
+        if self._fruitless >= groups:
+            self._rest_ticks += 1
+            if self._rest_ticks >= self._election_ticks * (REST_TIMEOUTS if budget else 1):
+                self._fruitless = self._rest_ticks = 0
+        hurries = weight > budget and self._fruitless < groups
+        return min(VISITS_MAX, groups if hurries else int(self._owed))
+
+    def visited(self, *, count: int, fruitful: bool, horizon: int, groups: int) -> None:
+        """So many groups were visited, for their entries before the place `horizon`."""
+        if not count:
+            return
+        self._owed = max(0.0, self._owed - count)
+        self._fruitless = 0 if fruitful else self._fruitless + count
+        self._marks.append((self._visits, horizon))
+        self._visits += count
+        while self._marks and self._marks[0][0] + groups <= self._visits:
+            self.settled = self._marks.popleft()[1]

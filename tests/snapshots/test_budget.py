@@ -1,0 +1,244 @@
+"""The host's log stays within one budget, however many groups share it and however old it is."""
+
+import pytest
+
+from multiraft import StateMachine
+from multiraft.groups.tail import Tail
+from multiraft.snapshots import budget
+from multiraft.snapshots.budget import GroupLogFacts, Pace, Step, decide
+from multiraft.storage.index import STRIDE
+from multiraft.storage.snapshots import SnapshotFiles
+from tests.host.machines import Counter
+from tests.scheduler.bench_host import Answer, BenchHost
+
+pytestmark = pytest.mark.slow
+
+BUDGET = 1 << 20
+GROUPS = 20
+
+
+class Durable(Counter):
+    snapshot_on_demand = True
+
+    def apply(self, entries):
+        self.applied_index = entries[-1].index
+        return super().apply(entries)
+
+
+def opened(machine=Counter, files=None, **settings):
+    host = BenchHost(files, lambda _: machine(), max_log_bytes=BUDGET, segment_bytes=1 << 18, **settings)
+    if files is None:
+        for group_id in range(1, GROUPS + 1):
+            host.create(group_id)
+    wait(host, 25)
+    return host
+
+
+def wait(host, ticks):
+    for _ in range(ticks):
+        host.tick()
+        host.settle()
+
+
+def write(host, rounds, size=16, groups=None):
+    """One entry for each group in each round, so that every entry is a record."""
+    for turn in range(rounds):
+        for group in groups or host.scheduler.groups.values():
+            host.propose(group, bytes(size))
+        host.settle()
+        if turn % 4 == 0:
+            wait(host, 1)
+
+
+def rows(host):
+    return sum(len(log.rows or ()) // STRIDE for log in host.store.groups().values())
+
+
+def assert_all_run(host):
+    assert not host.failures
+    assert [group.failed for group in host.scheduler.groups.values()] == [None] * GROUPS
+
+
+@pytest.mark.parametrize("machine", [Counter, Durable])
+def test_index_and_replay_do_not_grow_with_age(machine):
+    host = opened(machine)
+    for _ in range(12):
+        write(host, 100)
+        assert rows(host) < BUDGET // 256
+        replay = sum(each.applied - each.snapshot_index for each in host.scheduler.groups.values())
+        assert replay < BUDGET // 256
+    assert_all_run(host)
+    rounds = host.store.usage().written / (budget.ROUND_PART * BUDGET)
+    assert host.scheduler.statistics().snapshots_taken < 1.5 * rounds * GROUPS
+    assert not host.scheduler.shrinker.warnings()
+
+
+def test_the_files_stay_within_the_budget_and_a_power_cut_loses_nothing():
+    host = opened()
+    for _ in range(20):
+        write(host, 20, size=500)
+        assert host.store.statistics().bytes <= 1.25 * BUDGET
+    again = opened(files=host.power_cut())
+    assert [each.machine.count for each in again.scheduler.groups.values()] == [400] * GROUPS
+
+
+def test_a_huge_log_shrinks_without_further_writes():
+    host = BenchHost(machines=lambda _: Counter())
+    for group_id in range(1, GROUPS + 1):
+        host.create(group_id)
+    wait(host, 25)
+    write(host, 100, size=2000)
+    assert host.store.statistics().bytes > 3 * BUDGET
+    again = opened(files=host.power_cut())
+    wait(again, 130)
+    assert again.store.statistics().bytes <= BUDGET
+    assert [each.machine.count for each in again.scheduler.groups.values()] == [100] * GROUPS
+
+
+def test_its_snapshots_keep_no_older_files_but_those_that_were_asked_for():
+    host = opened()
+    write(host, 1)
+    host.scheduler.want_snapshot(host.scheduler.groups[1], asked := Answer())
+    write(host, 300, size=500)
+    store = SnapshotFiles(host.files, "/data")
+    assert host.scheduler.statistics().snapshots_taken > 5 * GROUPS
+    assert len(store.files(2)) == 1
+    assert store.files(1)[1:] == [asked.value]
+
+
+class Bare(StateMachine):
+    def apply(self, entries):
+        return [None] * len(entries)
+
+
+class NoRestore(Bare):
+    def snapshot(self):
+        return [b"state"]
+
+
+class Raising(Counter):
+    def snapshot(self):
+        raise ValueError("never tried")
+
+
+class RaisingLater(Counter):
+    def snapshot(self):
+        return (1 // 0 for _ in range(1))
+
+
+@pytest.mark.parametrize(
+    ("machine", "settings", "reason"),
+    [
+        (Bare, {}, budget.NO_SNAPSHOTS),
+        (NoRestore, {}, budget.NO_SNAPSHOTS),
+        (Raising, {}, budget.NO_SNAPSHOTS),
+        (RaisingLater, {}, budget.NO_SNAPSHOTS),
+        (Counter, {"snapshot_keep_entries": 500}, budget.OWN_TAIL),
+        (Counter, {"snapshot_interval_entries": 5000}, budget.OWN_INTERVAL),
+        (Counter, {"snapshot_interval_bytes": 1 << 30}, budget.OWN_INTERVAL),
+    ],
+)
+def test_what_cannot_or_may_not_be_compacted_runs_on_and_is_named(machine, settings, reason):
+    host = opened(machine, **settings)
+    write(host, 80, size=2000)
+    assert_all_run(host)
+    assert {each.raft.first_index for each in host.scheduler.groups.values()} == {2}
+    (warning,) = host.scheduler.shrinker.warnings()
+    assert f"{GROUPS} groups" in warning
+    assert f"because {reason}" in warning
+    assert host.scheduler.statistics().holding_log
+
+
+def test_a_tail_that_is_set_is_all_that_stays_of_old_entries():
+    host = opened(snapshot_keep_entries=30)
+    write(host, 150, size=2000)
+    for group in host.scheduler.groups.values():
+        assert group.snapshot_index - group.raft.first_index + 1 == 30
+
+
+def test_a_failed_sync_stops_its_group_whoever_wanted_it():
+    class Failing(Durable):
+        def sync(self):
+            raise OSError("writes may be lost")
+
+    host = opened(Failing)
+    write(host, 1, size=200_000)
+    wait(host, 5)
+    assert sum(each.failed is not None for each in host.scheduler.groups.values()) > GROUPS / 2
+    assert {each.raft.first_index for each in host.scheduler.groups.values()} == {2}
+
+
+def test_a_large_state_is_not_rewritten_for_a_little_log():
+    class Large(Counter):
+        def snapshot(self):
+            return [*super().snapshot(), bytes(self.padding)]
+
+        padding = 0
+
+    host = opened(Large)
+    large, *others = host.scheduler.groups.values()
+    large.machine.padding = 2 * BUDGET
+    write(host, 1)
+    host.scheduler.want_snapshot(large, asked := Answer())
+    write(host, 300, size=500)
+    assert large.snapshot_file is asked.value
+    assert all(each.raft.first_index > 200 for each in others)
+    assert host.store.statistics().bytes <= 1.25 * BUDGET
+
+
+async def test_a_reader_that_keeps_up_is_not_overtaken():
+    host = opened()
+    read, unread, *_ = host.scheduler.groups.values()
+    write(host, 1)
+    after = read.applied
+    await Tail.of(read).read(after)
+    write(host, 60, size=2000)
+    assert read.raft.first_index <= after + 1 < unread.raft.first_index
+    wait(host, 120)
+    write(host, 60, size=2000)
+    assert read.raft.first_index > after + 1, "one that has stopped is"
+
+
+def facts(**changes):
+    usual = {"base": 10, "old": 50, "applied": 100, "covered": 20, "own_tail": 0, "weight": 50_000}
+    more = {"member_needs": 100, "reader_needs": 100, "state_bytes": 100, "obstacle": None}
+    return GroupLogFacts(**usual | more | changes)
+
+
+@pytest.mark.parametrize(
+    ("changes", "free_bytes", "expected"),
+    [
+        ({}, None, (Step.SNAPSHOT, 50, None)),
+        ({"covered": 60}, None, (Step.CUT, 50, None)),
+        ({"weight": 300}, None, (Step.CUT, 20, None)),
+        ({"member_needs": 30}, None, (Step.SNAPSHOT, 30, budget.MEMBER)),
+        ({"member_needs": 10}, None, (Step.KEEP, 10, budget.MEMBER)),
+        ({"applied": 10, "covered": 10}, None, (Step.KEEP, 10, budget.UNAPPLIED)),
+        ({"state_bytes": 100_000}, None, (Step.SNAPSHOT, 50, None)),
+        ({"state_bytes": 100_001}, None, (Step.CUT, 20, budget.LARGE_STATE)),
+        ({"state_bytes": 20_000}, 1 << 20, (Step.SNAPSHOT, 50, None)),
+        ({"state_bytes": 30_000}, 1 << 20, (Step.CUT, 20, budget.LARGE_STATE)),
+        ({"state_bytes": 20_000}, 30_000, (Step.CUT, 20, budget.NO_ROOM)),
+    ],
+)
+def test_what_a_visit_decides(changes, free_bytes, expected):
+    decision = decide(facts(**changes), free_bytes)
+    assert (decision.step, decision.index, decision.reason) == expected
+
+
+def test_a_round_is_spread_over_half_the_budget_and_settles_where_it_began():
+    pace, visits = Pace(election_ticks=10), []
+    for tick in range(1, 51):
+        visits.append(pace.due(weight=600, written=10 * tick, budget=1000, groups=100))
+        assert pace.settled == 0
+        pace.visited(count=visits[-1], fruitful=True, horizon=tick, groups=100)
+    assert visits == [2] * 50
+    assert pace.settled == 1
+
+
+def test_a_host_that_cannot_keep_its_budget_rests_between_rounds():
+    pace, visits = Pace(election_ticks=10), 0
+    for _ in range(1000):
+        visits += (due := pace.due(weight=2000, written=0, budget=1000, groups=100))
+        pace.visited(count=due, fruitful=False, horizon=1, groups=100)
+    assert 100 * 5 < visits <= 100 * 10
