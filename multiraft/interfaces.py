@@ -336,6 +336,14 @@ class LogReader(Protocol):
         """
 
 
+@attrs.frozen
+class LoggedState:
+    """A small snapshot that the log itself holds, so that it needs no file, thread or sync of its own."""
+
+    generation: int
+    chunks: Sequence[bytes]
+
+
 class WriteBatch(Protocol):
     """The writes of one scheduler pass, for any number of groups; atomic on disk.
 
@@ -356,10 +364,13 @@ class WriteBatch(Protocol):
     def snapshot(self, group: GroupId, snapshot: Snapshot) -> None:
         """The log restarts after a snapshot that was received; what it held is gone."""
 
-    def compact(self, group: GroupId, snapshot: Snapshot, index: Index) -> None:
-        """Remember `snapshot`, a file of which is durable, and drop entries up to `index`.
+    def compact(
+        self, group: GroupId, snapshot: Snapshot, index: Index, state: LoggedState | None = None
+    ) -> None:
+        """Remember `snapshot` and drop entries up to `index`, which is at most the snapshot's.
 
-        `index` is at most the snapshot's.
+        Without a `state`, a file of the snapshot is durable, or the log has its state already. With one, no
+        other compaction of the group may be under way.
         """
 
     def remove(self, group: GroupId) -> None: ...
@@ -383,6 +394,13 @@ class GroupLog(LogReader, Protocol):
     @property
     def snapshot_point(self) -> Snapshot:
         """The newest snapshot written by `create`, `snapshot` or `compact`."""
+
+    @property
+    def state_bytes(self) -> int:
+        """The size of the record with that snapshot's state; 0: the log does not have the state."""
+
+    def state_file(self) -> SnapshotFile | None:
+        """That state, read back as a file in memory. Raises: CorruptRecord, StorageFailed."""
 
     def bytes_after(self, index: Index) -> int:
         """What the entries above `index` weigh in the log. Costs what there is of them."""
@@ -473,6 +491,20 @@ class SnapshotFile:
     digest: bytes
     received: bool = attrs.field(default=False, eq=False)
     """It came from another host, so the log here may not have got that far yet."""
+    for_budget: bool = attrs.field(default=False, eq=False)
+    """Only the log's budget wanted it, so it goes as soon as the log has left it behind."""
+    data: bytes = attrs.field(default=b"", eq=False, repr=False)
+    """The file's bytes, if it was made from a `LoggedState`. Then `path` only names its segment."""
+
+
+@attrs.frozen
+class CapturedState:
+    """What a snapshot file is written from."""
+
+    group: GroupId
+    generation: int
+    snapshot: Snapshot
+    chunks: Iterable[bytes]
 
 
 class SnapshotSink(Protocol):
@@ -503,6 +535,12 @@ class SnapshotStore(Protocol):
     ) -> SnapshotFile:
         """Write a file under a temporary name, sync it, give it its name, sync the folder."""
 
+    def write_for_budget(self, states: Sequence[CapturedState]) -> list[SnapshotFile | OSError]:
+        """As `write` for each, in step, so that the file system can share its work for the syncs."""
+
+    def drop_outdated(self, file: SnapshotFile) -> None:
+        """Delete a file of the budget's. The log's durable snapshot point is above it."""
+
     def read(self, file: SnapshotFile) -> Iterator[bytes]:
         """The state machine's chunks. Raises: SnapshotInvalid, at the first damaged chunk."""
 
@@ -525,10 +563,12 @@ class SnapshotStore(Protocol):
         needed: Iterable[str] = (),
         below: Index = 0,
         spent: Iterable[str] = (),
+        point: Index = 0,
     ) -> None:
         """Delete all but the newest file and `keep` older ones, and those whose paths are `needed`.
 
-        A newest file that stands below the index `below` is one of the older ones.
+        A newest file that stands below the index `below` is one of the older ones. The budget's files are
+        not counted, and go if they stand below the index `point`.
         """
 
     def remove(self, group: GroupId) -> None:

@@ -17,10 +17,12 @@ import cbor2
 from zlib_ng.zlib_ng import crc32
 
 from multiraft import cbor
+from multiraft.interfaces import LoggedState
 from multiraft.messages import ConfState, EntryKind, HardState, Run, Snapshot
 
 SEGMENT_MAGIC: Final = b"mraftwal"
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+"""Version 1 is the same without STATE records."""
 
 _POINTS_MAX: Final = 1024
 """Snapshot points that are kept decoded: thousands of groups stand on equal ones."""
@@ -50,6 +52,8 @@ ENTRIES_HEAD_BYTES: Final = ENTRIES_HEAD.size + _CRC.size
 HARD_STATE_RECORD: Final = struct.Struct("<BBHIQQQQ")
 HARD_STATE_BYTES: Final = HARD_STATE_RECORD.size
 _POINT: Final = struct.Struct("<QQ")
+_STATE: Final = struct.Struct("<QQQI")
+"""Base index, base term, generation, length of the snapshot point."""
 _CREATE: Final = struct.Struct("<QQQII")
 _START: Final = struct.Struct("<Q")
 _LENGTH: Final = struct.Struct("<I")
@@ -82,6 +86,8 @@ class RecordKind(enum.IntEnum):
     """Segments below this one are not needed any more, and may be missing."""
     DAMAGED = 10
     """As META, and what the log lost of the group; it must not take part any more."""
+    STATE = 11
+    """As COMPACT, and the state at the snapshot point. One record, so that neither is lost alone."""
 
 
 # Plain ints for the loops that run once per record: looking up an enum member costs 40 ns.
@@ -95,6 +101,7 @@ REMOVE: Final = int(RecordKind.REMOVE)
 RELOCATED: Final = int(RecordKind.RELOCATED)
 LOG_START: Final = int(RecordKind.LOG_START)
 DAMAGED: Final = int(RecordKind.DAMAGED)
+STATE: Final = int(RecordKind.STATE)
 
 
 # --- segments --------------------------------------------------------------------------------
@@ -115,11 +122,12 @@ class SegmentHeader:
     """Where the segment before this one ends; it was on disk up to there."""
     previous_chain: int
     """Chain value of the last batch there, or of its header if it has no batch."""
+    version: int = attrs.Factory(lambda: FORMAT_VERSION)
 
     def pack(self) -> bytes:
         fields = _SEGMENT_FIELDS.pack(
             SEGMENT_MAGIC,
-            FORMAT_VERSION,
+            self.version,
             0,
             self.sequence,
             self.start,
@@ -154,9 +162,9 @@ def unpack_segment_header(data: bytes) -> SegmentHeader:
         raise ValueError("not a log segment")
     if crc32(data[: _SEGMENT_FIELDS.size]) != _CRC.unpack_from(data, _SEGMENT_FIELDS.size)[0]:
         raise ValueError("bad segment header")
-    if version != FORMAT_VERSION or zero:
+    if not 1 <= version <= FORMAT_VERSION or zero:
         raise UnknownFormat(f"segment format {version} is not known to this version of multiraft")
-    return SegmentHeader(sequence, start, nonce, end, chain)
+    return SegmentHeader(sequence, start, nonce, end, chain, version)
 
 
 # --- batches ---------------------------------------------------------------------------------
@@ -254,6 +262,31 @@ def unpack_point(body: bytes) -> tuple[int, int, bytes]:
     """Base index, base term, encoded snapshot."""
     base, base_term = _POINT.unpack_from(body)
     return base, base_term, body[_POINT.size :]
+
+
+def pack_state(group: int, base: int, base_term: int, snapshot: bytes, state: LoggedState) -> bytes:
+    fields = _STATE.pack(base, base_term, state.generation, len(snapshot))
+    body = fields + snapshot + cbor2.dumps(state.chunks)
+    head = RECORD_HEAD.pack(STATE, 0, 0, len(body) + _CRC.size, group)
+    return head + body + pack_crc(crc32(body, crc32(head)))
+
+
+def unpack_state_point(body: bytes) -> tuple[int, int, bytes]:
+    """As `unpack_point`, for a STATE record. Raises: struct.error."""
+    base, base_term, _, length = _STATE.unpack_from(body)
+    return base, base_term, body[_STATE.size : _STATE.size + length]
+
+
+def unpack_state(data: bytes, group: int) -> tuple[Snapshot, LoggedState]:
+    """One record read back alone. Raises: ValueError when it is not what was written."""
+    begin, end = RECORD_HEAD_BYTES + _STATE.size, len(data) - _CRC.size
+    if end < begin or RECORD_HEAD.unpack_from(data) != (STATE, 0, 0, len(data) - RECORD_HEAD_BYTES, group):
+        raise ValueError("another record is where this one should be")
+    if crc32(data[:end]) != _CRC.unpack_from(data, end)[0]:
+        raise ValueError("checksum mismatch")
+    _, _, generation, length = _STATE.unpack_from(data, RECORD_HEAD_BYTES)
+    chunks = cbor.loads(data[begin + length : end])
+    return decode_snapshot(data[begin : begin + length]), LoggedState(generation, chunks)
 
 
 def pack_create(group: int, meta: bytes, state: HardState, snapshot: bytes) -> bytes:

@@ -3,7 +3,8 @@
 What salvage.py believes is written into one new segment behind all others, which says that it is
 the first one that is needed. Order is everything:
 
-1. Every segment is copied to `backup-<n>/`, each copy synced before it gets its name.
+1. Every segment is copied to `backup-<n>/`, each copy synced before it gets its name. States of damaged
+   groups that the log holds are written as snapshot files, from which the groups can be restored.
 2. The new segment is written under a temporary name and synced. Until here the log is untouched.
 3. Its final name appears, atomically, and is synced: from now on this is the log, because recovery
    passes over segments below the highest `start`.
@@ -14,6 +15,7 @@ A crash before the third step leaves the damaged log as it was, one after it the
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Final
@@ -36,11 +38,13 @@ from multiraft.storage.format import (
     pack_hard_state_record,
     pack_meta,
     pack_point,
+    pack_state,
 )
 from multiraft.storage.group import StoredGroup
 from multiraft.storage.reached import Reached
 from multiraft.storage.salvage import Damage, DamagedGroup, Salvage, salvage
 from multiraft.storage.segment import NEW_SUFFIX, SUFFIX, segment_name, sequence_of
+from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.wal import random_nonce
 
 BACKUP_PREFIX: Final = "backup-"
@@ -89,6 +93,7 @@ def repair_log(
                 f"{segment_name(found.sequences[-1])} is not a valid segment name: move it away"
             )
         backup = _back_up(files, folder, found.sequences)
+        _save_states(files, os.path.dirname(folder), found)
         making = f"{folder}/{segment_name(sequence, NEW_SUFFIX)}"
         with closing(files.open(making, create=True)) as file:
             file.truncate(0)
@@ -129,6 +134,14 @@ def _back_up(files: Files, folder: str, sequences: list[int]) -> str:
             _copy(files, f"{folder}/{name}", f"{target}/{name}")
     files.sync_folder(target)
     return target
+
+
+def _save_states(files: Files, data_dir: str, found: Salvage) -> None:
+    if groups := [each.group for each in found.damaged if each.group in found.states]:
+        store = SnapshotFiles(files, data_dir)
+        for group in groups:
+            point, state = found.suffix.shelf.state(group, *found.states[group])
+            store.write(group, state.generation, point, state.chunks)
 
 
 def _is_part(files: Files, folder: str, target: str, sequences: list[int]) -> bool:
@@ -222,7 +235,10 @@ def _group_records(log: StoredGroup, damage: str) -> Iterator[bytes]:
     if damage:  # nobody may find less than what is committed
         state = attrs.evolve(state, commit=min(state.commit, log.last_index()))
     yield pack_hard_state_record(group, state)
-    yield pack_point(COMPACT, group, base, base_term, log.point)
+    if (logged := log.state()) is None:
+        yield pack_point(COMPACT, group, base, base_term, log.point)
+    else:
+        yield pack_state(group, base, base_term, log.point, logged)
     first, last = log.first_index(), log.last_index()
     while first <= last:
         for run in log.runs(first, last, _PIECE_BYTES):

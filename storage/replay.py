@@ -26,12 +26,14 @@ from multiraft.storage.format import (
     RELOCATED,
     REMOVE,
     SNAPSHOT,
+    STATE,
     UnknownFormat,
     decode_snapshot,
     unpack_create,
     unpack_damaged,
     unpack_log_start,
     unpack_point,
+    unpack_state_point,
 )
 from multiraft.storage.group import StoredGroup
 from multiraft.storage.index import OFFSET_BITS
@@ -158,6 +160,10 @@ class Replay:
                 raise ValueError("a hard state of another length")
             _, _, _, _, _, term, vote, commit = HARD_STATE_RECORD.unpack_from(data, at)
             log.set_hard_state(HardState(term, vote, commit), segment)
+        elif kind == STATE:
+            base, base_term, point = unpack_state_point(data[at + RECORD_HEAD_BYTES : after])
+            decode_snapshot(point)
+            log.set_point(point, base, base_term, segment, offset, after - at)
         else:
             self._state(kind, log, data[at + RECORD_HEAD_BYTES : after], segment)
 

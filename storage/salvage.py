@@ -19,7 +19,8 @@ So does an end before the place that the log had reached (reached.py).
 term. Of it is kept what stood before the first damage, where nothing is missing either: its log as of
 that moment, without a gap, or a prefix of it if the rest had been copied to where the damage is. Entries
 up to its commit index are certainly right; what followed may have been replaced later. Of a group
-of which nothing certain stands there only the name is kept.
+of which nothing certain stands there only the name is kept. Its newest state that can be read, wherever
+that stands, is the group's as of some moment: it is noted, so that it can be saved as a snapshot file.
 
 *A group that is named nowhere* may have been made in what is unreadable, and have voted since. So
 the host as a whole is marked too (`UNKNOWN_GROUPS`).
@@ -49,11 +50,13 @@ from multiraft.storage.format import (
     RECORD_HEAD_BYTES,
     REMOVE,
     SNAPSHOT,
+    STATE,
     SegmentHeader,
     UnknownFormat,
     unpack_entries,
 )
 from multiraft.storage.group import StoredGroup
+from multiraft.storage.index import OFFSET_BITS
 from multiraft.storage.reached import Reached
 from multiraft.storage.recovery import needed, segments_in
 from multiraft.storage.replay import Replay, records_of
@@ -165,6 +168,8 @@ class Salvage:
     damaged: list[DamagedGroup]
     sequences: list[int]
     """Of all segment files there are, ascending."""
+    states: dict[int, tuple[int, int]]
+    """By group, the place and length of its last STATE record that can be read."""
 
     def kept(self, group: int) -> StoredGroup | None:
         """What is kept of a damaged group; None: its name."""
@@ -187,6 +192,7 @@ def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
     damages: list[Damage] = []
     named: set[int] = set()
     ranges: dict[int, list[tuple[int, int]]] = {}
+    states: dict[int, tuple[int, int]] = {}
     start = 0
     for found in reader.pieces():
         if isinstance(found, Damage):
@@ -195,6 +201,7 @@ def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
             suffix = Side(files, folder)
             continue
         suffix.batch(*found)
+        _note_states(found, states)
         start = max(start, suffix.replay.start)
         if not damages:
             prefix.batch(*found)
@@ -213,7 +220,7 @@ def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
                 del prefix.groups[group]
     whole = [group for group in suffix.groups if suffix.is_whole(group)]
     rest = (named | prefix.groups.keys()) - set(whole) - suffix.removed - {UNKNOWN_GROUPS}
-    result = Salvage(damages, prefix, suffix, whole, [], reader.sequences)
+    result = Salvage(damages, prefix, suffix, whole, [], reader.sequences, states)
     if damages:
         result.damaged = [_damaged(result, group, ranges.get(group, [])) for group in sorted(rest)]
     return result
@@ -254,6 +261,16 @@ def _note(batch: Batch, named: set[int], ranges: dict[int, list[tuple[int, int]]
                 known[-1] = (known[-1][0], last)
             else:
                 known.append((first, last))
+
+
+def _note_states(piece: Piece, states: dict[int, tuple[int, int]]) -> None:
+    batch = piece.batch
+    place = (piece.header.sequence << OFFSET_BITS) + batch.offset + BATCH_HEADER_BYTES - batch.start
+    for kind, group, at, after in records_of(batch):
+        if kind == STATE:
+            states[group] = place + at, after - at
+        elif kind == REMOVE:
+            states.pop(group, None)
 
 
 class _Reader:

@@ -8,7 +8,7 @@ that damage is found before a damaged chunk is handed on.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -50,10 +50,39 @@ class SnapshotHead:
     digest: bytes = b""
 
 
+class BytesFile:
+    """A `File` in memory, for the snapshots that the log holds."""
+
+    def __init__(self, data: bytes = b"") -> None:
+        self.data = data
+
+    def read(self, offset: int, size: int) -> bytes:
+        return self.data[offset : offset + size]
+
+    def write(self, offset: int, data: bytes) -> None:
+        assert offset == len(self.data), "a snapshot is written from start to end"
+        self.data += data
+
+    def size(self) -> int:
+        return len(self.data)
+
+    def close(self) -> None:
+        pass
+
+
+def pack_snapshot(head: SnapshotHead, chunks: Iterable[bytes]) -> tuple[SnapshotHead, bytes]:
+    """The whole head, and all bytes of a small file."""
+    file = BytesFile()
+    writer = SnapshotWriter(file, head)
+    for chunk in chunks:
+        writer.chunk(chunk)
+    return writer.finish(), file.data
+
+
 class SnapshotWriter:
     """Appends to an empty file; syncing and renaming are the caller's."""
 
-    def __init__(self, file: File, head: SnapshotHead) -> None:
+    def __init__(self, file: File | BytesFile, head: SnapshotHead) -> None:
         self._file = file
         self._head = head
         self._digest = blake2b(digest_size=DIGEST_BYTES)
@@ -101,7 +130,7 @@ class SnapshotWriter:
 class SnapshotReader:
     """Yields the chunks, each verified, and raises ValueError where anything is not as written."""
 
-    def __init__(self, file: File) -> None:
+    def __init__(self, file: File | BytesFile) -> None:
         self._file = file
         self.head = read_snapshot_head(file)
         self._end = self.head.file_bytes - FOOTER_BYTES
@@ -135,7 +164,7 @@ class SnapshotReader:
             raise ValueError("chunks are missing")
 
 
-def read_raw(file: File, digest: bytes, offset: int, piece_bytes: int) -> Iterator[bytes]:
+def read_raw(file: File | BytesFile, digest: bytes, offset: int, piece_bytes: int) -> Iterator[bytes]:
     """The bytes of the file with that digest, from `offset` on.
 
     Raises: ValueError when it is not that file any more. Of a part of it that shows in the footer alone.
@@ -156,7 +185,7 @@ def read_raw(file: File, digest: bytes, offset: int, piece_bytes: int) -> Iterat
         raise ValueError("the digest does not match")
 
 
-def read_snapshot_head(file: File) -> SnapshotHead:
+def read_snapshot_head(file: File | BytesFile) -> SnapshotHead:
     """Head and footer, without the chunks. Raises: ValueError."""
     size = file.size()
     if size < _PREAMBLE.size + FOOTER_BYTES:
@@ -180,7 +209,7 @@ def read_snapshot_head(file: File) -> SnapshotHead:
     return attrs.evolve(head, file_bytes=size, digest=_footer(file, size)[2])
 
 
-def _footer(file: File, size: int) -> tuple[int, int, bytes]:
+def _footer(file: File | BytesFile, size: int) -> tuple[int, int, bytes]:
     """Number of chunks, their bytes, digest."""
     data = file.read(size - FOOTER_BYTES, FOOTER_BYTES)
     if len(data) != FOOTER_BYTES:

@@ -1,6 +1,7 @@
 """The snapshot files of a host: `<data_dir>/snapshots/<group>/<index>-<term>.snap`.
 
-Those received from another host are called `<index>-<term>-<start of the digest>.snap`.
+Those received from another host are called `<index>-<term>-<start of the digest>.snap`, and those that
+only the log's budget wanted `<index>-<term>-budget.snap`.
 
 Writing and receiving both end the same way: the bytes are synced under a temporary name, then
 renamed, then the folder is synced. A file with the final name is therefore whole, unless the disk
@@ -17,15 +18,16 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Iterable, Iterator
-from contextlib import closing
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from typing import Final
 
 from multiraft.errors import NO_ROOM, LaterVersion, SnapshotInvalid, StorageFull
-from multiraft.interfaces import File, Files, SnapshotFile, SnapshotOffer
+from multiraft.interfaces import CapturedState, File, Files, SnapshotFile, SnapshotOffer
 from multiraft.messages import Snapshot
 from multiraft.storage.format import UnknownFormat
 from multiraft.storage.snapshot_format import (
+    BytesFile,
     SnapshotHead,
     SnapshotReader,
     SnapshotWriter,
@@ -36,13 +38,14 @@ from multiraft.storage.snapshot_format import (
 __all__ = ["FileSink", "SnapshotFiles", "open_snapshot_file"]
 
 _SUFFIX: Final = ".snap"
+_BUDGET: Final = "-budget.snap"
 _WRITING: Final = ".tmp"
 _RECEIVING: Final = ".part"
 _RAW_BYTES: Final = 256 << 10
 _LOOK_BYTES: Final = 1 << 20
 """Written between two looks at the free room."""
 
-_WHOLE: Final = re.compile(r"[0-9]{20}-[0-9]{20}(-[0-9a-f]{16})?\.snap")
+_WHOLE: Final = re.compile(r"[0-9]{20}-[0-9]{20}(-[0-9a-f]{16}|-budget)?\.snap")
 _UNFINISHED: Final = re.compile(r".+\.snap(\.tmp|\.[0-9a-f]{16}\.part)")
 _GROUP: Final = re.compile(r"[1-9][0-9]{0,18}")
 
@@ -50,6 +53,10 @@ _GROUP: Final = re.compile(r"[1-9][0-9]{0,18}")
 def snapshot_name(snapshot: Snapshot) -> str:
     """Names sort like (index, term)."""
     return f"{snapshot.index:020d}-{snapshot.term:020d}{_SUFFIX}"
+
+
+def budget_name(snapshot: Snapshot) -> str:
+    return snapshot_name(snapshot).removesuffix(_SUFFIX) + _BUDGET
 
 
 def received_name(snapshot: Snapshot, digest: bytes) -> str:
@@ -116,7 +123,8 @@ class SnapshotFiles:
                 file = open_snapshot_file(self._files, f"{self._folder(group)}/{name}")
             except SnapshotInvalid:
                 continue
-            expected = (snapshot_name(file.snapshot), received_name(file.snapshot, file.digest))
+            point = file.snapshot
+            expected = (snapshot_name(point), received_name(point, file.digest), budget_name(point))
             if file.group == group and name in expected:
                 found.append(file)
         return found
@@ -127,24 +135,53 @@ class SnapshotFiles:
         Memory: about 1 MiB, or one chunk. Whatever `chunks` raises comes through, and the
         unfinished file is removed. So it is when the file does not fit, with an OSError that says so.
         """
-        folder = self._make_folder(group)
+        state = CapturedState(group, generation, snapshot, chunks)
+        *_, file = self._writing(state, snapshot_name(snapshot))
+        assert file is not None
+        return file
+
+    def write_for_budget(self, states: Sequence[CapturedState]) -> list[SnapshotFile | OSError]:
+        """All are written before the first is synced, and renamed before the first folder is."""
+        writings = [self._writing(state, budget_name(state.snapshot)) for state in states]
+        results: list[SnapshotFile | OSError | None] = [None] * len(states)
+        while None in results:
+            for number, writing in enumerate(writings):
+                if results[number] is None:
+                    try:
+                        results[number] = next(writing)
+                    except OSError as error:
+                        results[number] = error
+        return [result for result in results if result is not None]
+
+    def _writing(self, state: CapturedState, name: str) -> Iterator[SnapshotFile | None]:
+        """Yields None before each sync, and at last the file."""
+        folder = self._make_folder(state.group)
+        yield None
         self.keep_folder(folder)
-        path = f"{folder}/{snapshot_name(snapshot)}"
+        path = f"{folder}/{name}"
         temporary = path + _WRITING
         try:
             with closing(self._files.open(temporary, create=True)) as file:
                 file.truncate(0)
-                writer = SnapshotWriter(file, SnapshotHead(group, generation, snapshot))
-                for chunk in self._fitting(chunks):
+                writer = SnapshotWriter(file, SnapshotHead(state.group, state.generation, state.snapshot))
+                for chunk in self._fitting(state.chunks):
                     writer.chunk(chunk)
                 head = writer.finish()
+                yield None
                 file.sync()
         except BaseException:
             self._discard(temporary)
             raise
         self._files.rename(temporary, path)
+        yield None
         self._files.sync_folder(folder)
-        return _described(path, head)
+        yield _described(path, head)
+
+    def drop_outdated(self, file: SnapshotFile) -> None:
+        """Not synced: a file that a power cut brings back goes at the next start."""
+        assert file.for_budget
+        with suppress(FileNotFoundError):
+            self._files.remove(file.path)
 
     def exports(self) -> SnapshotFiles:
         """A second store, under `<data_dir>/diverged`, from which the host never deletes."""
@@ -159,7 +196,9 @@ class SnapshotFiles:
             damaged, or at the end when the file as a whole is not what it was. So nothing may
             be relied on before the last chunk has come.
         """
-        return read_chunks(self._files, file.path)
+        return (
+            iter(SnapshotReader(BytesFile(file.data))) if file.data else read_chunks(self._files, file.path)
+        )
 
     def raw(self, file: SnapshotFile, offset: int) -> Iterator[bytes]:
         """The file's bytes from `offset` on, in pieces of 256 KiB.
@@ -167,7 +206,7 @@ class SnapshotFiles:
         Raises: SnapshotInvalid when they are not what was written: at the end, and only if `offset` is 0.
         """
         try:
-            with closing(self._files.open(file.path)) as opened:
+            with closing(BytesFile(file.data) if file.data else self._files.open(file.path)) as opened:
                 yield from read_raw(opened, file.digest, offset, _RAW_BYTES)
         except ValueError as error:
             raise SnapshotInvalid(f"{file.path}: {error}") from None
@@ -205,19 +244,29 @@ class SnapshotFiles:
             self._new.discard(folder)
 
     def prune(
-        self, group: int, keep: int, needed: Iterable[str] = (), below: int = 0, spent: Iterable[str] = ()
+        self,
+        group: int,
+        keep: int,
+        needed: Iterable[str] = (),
+        below: int = 0,
+        spent: Iterable[str] = (),
+        point: int = 0,
     ) -> None:
         """Delete all but the newest file and `keep` older ones, and those whose paths are `needed`.
 
         A newest file that stands below the index `below` is one of the older ones. Paths in `spent` go
-        even if fewer than `keep` remain.
+        even if fewer than `keep` remain. The budget's files are not counted, and go if they stand below the
+        index `point`.
         """
         folder, names = self._folder(group), self._names(group)
         kept = set(needed)
-        gone = set(spent) - kept
+        outdated = [
+            f"{folder}/{name}" for name in names if name.endswith(_BUDGET) and _index_of(name) < point
+        ]
+        gone = {*spent, *outdated} - kept
         old = [name for name in names if f"{folder}/{name}" in gone]
-        names = [name for name in names if name not in old]
-        if names and int(names[0].partition("-")[0]) >= below:
+        names = [name for name in names if name not in old and not name.endswith(_BUDGET)]
+        if names and _index_of(names[0]) >= below:
             keep += 1
         old += [name for name in names[keep:] if f"{folder}/{name}" not in kept]
         for name in old:
@@ -400,8 +449,19 @@ def read_chunks(files: Files, path: str) -> Iterator[bytes]:
         raise SnapshotInvalid(f"{path}: {error}") from None
 
 
+def _index_of(name: str) -> int:
+    return int(name.partition("-")[0])
+
+
 def _described(path: str, head: SnapshotHead) -> SnapshotFile:
     received = path.endswith(received_name(head.snapshot, head.digest))
     return SnapshotFile(
-        path, head.group, head.generation, head.snapshot, head.file_bytes, head.digest, received
+        path,
+        head.group,
+        head.generation,
+        head.snapshot,
+        head.file_bytes,
+        head.digest,
+        received,
+        path.endswith(_BUDGET),
     )

@@ -50,7 +50,7 @@ class LogReader:
     def snapshot(self) -> Snapshot:
         group = self._group
         if group is not None:
-            file = group.snapshot_file
+            file = group.snapshot_file or self._log.state_file()
             # A file below the compaction point would leave a gap that no entry can fill.
             # Nor would a member take one from before it was added: it is not in it. One from before any other
             # change will do. It must: after a split there may be no later one for a while, and what that

@@ -9,7 +9,7 @@ a backup. Each part says something of the others. What does not fit is refused o
 - snapshots of a group that neither the log nor `departed.json` knows: that group is not made anew, which
   would delete them (`Leftovers`);
 - a log that begins at a snapshot which is missing, or that ends before one that was taken here or before
-  what the state machine has: that group is stopped (`snapshots/take.py`).
+  what the state machine has: that group is stopped (`snapshots/standing.py`).
 """
 
 from __future__ import annotations

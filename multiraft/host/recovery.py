@@ -30,7 +30,7 @@ from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.messages import EntryKind, HardState, Run
 from multiraft.protocols import FIRST_ENTRY_PROTOCOL
 from multiraft.scheduler.scheduler import Scheduler
-from multiraft.snapshots.take import Standing, standing_of
+from multiraft.snapshots.standing import Standing, standing_of
 from multiraft.types import GroupId, MemberId
 
 NO_SEQUENCE: Final = (1 << 40) - 1

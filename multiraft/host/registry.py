@@ -35,7 +35,7 @@ from multiraft.logs import get_logger
 from multiraft.messages import HardState, Snapshot
 from multiraft.raft.core import CoreConfig, Raft
 from multiraft.scheduler.scheduler import Scheduler
-from multiraft.snapshots.take import INITIAL_INDEX, Standing, standing_of
+from multiraft.snapshots.standing import INITIAL_INDEX, Standing, standing_of
 from multiraft.types import DIRECTORY, GroupId, Index, KeyRange, MemberId
 
 log = get_logger("multiraft")
@@ -149,6 +149,9 @@ class Registry:
                     while (restored := self._restore(log, files, machine)) is None:
                         machine = self._replace(log.group, machine)
                     standing = restored
+                    for file in files:
+                        if file.for_budget and file.snapshot.index < log.snapshot_point.index:
+                            self._env.snapshots.drop_outdated(file)
         except MultiraftError as error:
             # `restore` may have raised it, with any text.
             is_plain = shown(error, str) == str(error)
@@ -192,7 +195,8 @@ class Registry:
     def bring_back(self, log: GroupLog, machine: StateMachine, standing: Standing) -> Group:
         """Open a group that is in the log; `machine` stands where `standing` says."""
         group = self._open(log, machine, standing.index, restarted=True)
-        group.snapshot_file = standing.file
+        if standing.file is not None and not standing.file.data:  # one in the log is read back when needed
+            group.snapshot_file = standing.file
         if group.failed is group.removed is None and group.raft.conf_state().voters == (group.member_id,):
             group.raft.campaign()  # no other member can lead, so there is nothing to wait for
             self._scheduler.mark_dirty(group)

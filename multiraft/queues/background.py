@@ -7,7 +7,7 @@ is discarded and closed after its snapshot was read.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -75,3 +75,7 @@ class Background:
     def at_files(self, machine: StateMachine, job: Callable[[], object], done: Done) -> None:
         """For a short job that calls no hook."""
         self.run(machine, job, done, self._host.file_executor)
+
+    def at_files_of(self, machines: Sequence[StateMachine], job: Callable[[], object], done: Done) -> None:
+        """For a longer job that calls no hook, at the files of several machines."""
+        self._order.submit(machines, job, done, self._host.long_executor)

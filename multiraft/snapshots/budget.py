@@ -38,6 +38,13 @@ REWRITE_TIMES: Final = 2
 FULL_DISK_BYTES: Final = 1 << 20
 """On a full disk, so much log is worth any snapshot that fits."""
 
+LOGGED_BYTES_MAX: Final = 16 << 10
+LOGGED_PART: Final = 0.125
+"""States up to that size are written into the log, as long as all together stay within this part of it."""
+CAPTURED_BYTES: Final = 32 << 20
+CAPTURE_S: Final = 0.025
+"""The snapshots under way may hold so much memory, and take so long to capture: that stalls the host."""
+
 OWN_INTERVAL: Final = "its snapshot interval is set"
 OWN_TAIL: Final = "its snapshot_keep_entries is set"
 NO_SNAPSHOTS: Final = "its state machine cannot take or restore snapshots"
@@ -120,6 +127,33 @@ def _why_too_large(facts: GroupLogFacts, free_bytes: int | None) -> str | None:
     if facts.state_bytes and facts.state_bytes >= free_bytes // 2:
         return NO_ROOM
     return LARGE_STATE if facts.weight < min(FULL_DISK_BYTES, 2 * facts.state_bytes) else None
+
+
+def logged_bytes_max(budget: int, groups: int) -> int:
+    """The largest state that rides in the log. The smallest always do: a file would take more room."""
+    return max(256, min(LOGGED_BYTES_MAX, int(LOGGED_PART * budget) // groups))
+
+
+class Costs:
+    """Says how many snapshots may be under way at once: hundreds of small ones, or two large ones.
+
+    Each takes a share of a window of 1. Its cost shows only when it is captured, so the share is a guess,
+    from the group's last state and from the host's recent snapshots.
+    """
+
+    SHARE_MAX: Final = 0.5
+    DECAY: Final = 0.75
+    """Some twenty cheap snapshots make up for a costly one."""
+
+    def __init__(self) -> None:
+        self._recent = self.SHARE_MAX
+
+    def note(self, state_bytes: int, capture_s: float) -> None:
+        share = max(state_bytes / CAPTURED_BYTES, capture_s / CAPTURE_S, self.DECAY * self._recent)
+        self._recent = min(self.SHARE_MAX, share)
+
+    def share(self, state_bytes: int) -> float:
+        return min(self.SHARE_MAX, max(1 / VISITS_MAX, state_bytes / CAPTURED_BYTES, self._recent))
 
 
 class Pace:

@@ -32,7 +32,7 @@ class SnapshotSender:
         peer = group.routes.get(message.to)
         if peer is None:
             return  # a member that left; nobody there to tell
-        file = group.snapshot_file
+        file = group.snapshot_file or group.log.state_file()
         to = message.to
         if file is None or message.snapshot is None or file.snapshot.index < message.snapshot.index:
             group.raft.report_snapshot(to, False)

@@ -15,8 +15,6 @@ from multiraft.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.snapshots.take import Snapshots, has_own_interval, held, own_tail
 from multiraft.types import GroupId
 
-QUEUED_MAX: Final = 64
-"""Snapshots that wait for the budget's sake. One that a member or a program needs waits behind them."""
 NAMED_MAX: Final = 3
 
 
@@ -33,14 +31,21 @@ class LogShrinker:
         self._holders: dict[GroupId, tuple[int, str]] = {}
         """Groups that kept old entries at their last visit: the weight of their logs, and the reason."""
         self._is_over = False
+        self._shares: dict[Group, float] = {}
+        """Snapshots under way, and their shares of the window (`budget.Costs`)."""
+        self._room = 1.0
+        """What those leave of it."""
 
     def tick(self) -> None:
-        host, usage = self._host, self._store.usage()
+        host, snapshots, usage = self._host, self._snapshots, self._store.usage()
         limit, groups = 0 if host.disk_full else usage.budget, len(host.groups)
         self._is_over = usage.weight > usage.budget
         due = self.pace.due(weight=usage.weight, written=usage.written, budget=limit, groups=groups)
+        self._shares = {each: share for each, share in self._shares.items() if each in snapshots.for_budget}
         if not due:
             return
+        self._room = 1 - sum(self._shares.values())
+        snapshots.logged_bytes_max = budget.logged_bytes_max(usage.budget, groups)
         horizon = self._store.place_before(int(budget.KEPT_PART * limit))
         visits, fruitful = 0, False
         while visits < due and not self._waits_for_snapshots():
@@ -55,7 +60,7 @@ class LogShrinker:
     def _waits_for_snapshots(self) -> bool:
         """Not for stuck ones: the round goes on, so that the collector does."""
         stuck_at = self._snapshots.moved_at + budget.REST_TIMEOUTS * self._host.config.election_ticks
-        return len(self._snapshots.for_budget) >= QUEUED_MAX and self._host.ticks < stuck_at
+        return self._room <= 0 and self._host.ticks < stuck_at
 
     def visit(self, group: Group, horizon: int) -> bool:
         """Have the group give up its entries before that place in the log. Returns whether it does."""
@@ -66,12 +71,16 @@ class LogShrinker:
         reason: str | None
         if group.failed is not None:
             reason, acts = budget.STOPPED, False
-        elif snapshots.is_taking(group):
+        elif snapshots.is_busy(group):
             reason, acts = budget.BUSY, False
         else:
-            decision = decide(self._facts(group, old), host.disk_free_bytes if host.disk_full else None)
+            facts = self._facts(group, old)
+            decision = decide(facts, host.disk_free_bytes if host.disk_full else None)
             reason, acts = decision.reason, decision.step is Step.SNAPSHOT
             if acts:
+                grown = 0 if group.machine.snapshot_on_demand else group.bytes_since_snapshot
+                self._shares[group] = snapshots.costs.share(facts.state_bytes + grown)
+                self._room -= self._shares[group]
                 snapshots.shrink(group, decision.index)
             elif decision.step is Step.CUT:
                 acts = snapshots.trim(group, decision.index)
@@ -89,7 +98,7 @@ class LogShrinker:
             obstacle = budget.NO_SNAPSHOTS
         elif has_own_interval(group) and not is_full:
             obstacle = budget.OWN_INTERVAL
-        elif len(self._snapshots.for_budget) >= QUEUED_MAX:
+        elif self._room <= 0 or self._snapshots.is_held(group):
             obstacle = budget.BUSY
         file = group.snapshot_file
         return GroupLogFacts(
@@ -101,7 +110,7 @@ class LogShrinker:
             member_needs=min(held(group, group.applied), default=old),
             reader_needs=old if is_full or group.tail is None else group.tail.read_after(default=old),
             weight=group.log.weight_after(base if durable else group.snapshot_index),
-            state_bytes=0 if durable or file is None else file.file_bytes,
+            state_bytes=0 if durable else group.log.state_bytes if file is None else file.file_bytes,
             obstacle=obstacle,
         )
 

@@ -5,6 +5,9 @@ rename, fsync of the folder), then the compaction record in the log, and only wh
 durable may older files and log entries go. At every moment the log's snapshot point thus has
 a durable file at or above it whose entries, up to the newest, are still in the log.
 
+The log's budget (budget.py) needs many snapshots. A small state goes into the compaction record itself, and
+the others are written in batches (batches.py). Each replaces the budget's previous one.
+
 Durable machines are their own file: `sync`, then the compaction record. A file is written only for members
 that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
 
@@ -17,18 +20,18 @@ budget wants (budget.py), if it cannot be taken.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import nlargest
+from itertools import chain
 
 import attrs
 
 from multiraft.config import HostConfig
 from multiraft.errors import (
     NO_ROOM,
-    MemberForgotten,
     MultiraftError,
-    SnapshotInvalid,
     StateMachineFailed,
     StorageFailed,
     StorageFull,
@@ -37,14 +40,11 @@ from multiraft.events import SnapshotTaken
 from multiraft.groups.contract import applied_of, inner, misgiving, restore
 from multiraft.groups.group import Group
 from multiraft.groups.guard import WRITING, failure_in
-from multiraft.groups.halves import HALF_INDEX
 from multiraft.groups.host_state import HostState
 from multiraft.groups.machine_pool import Done
-from multiraft.groups.members import Change
-from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
 from multiraft.groups.tally import SLOW_ENTRY_S
-from multiraft.interfaces import GroupLog, SnapshotFile, SnapshotStore, StateMachine
+from multiraft.interfaces import CapturedState, LoggedState, SnapshotFile, SnapshotStore, StateMachine
 from multiraft.membership.splits import Splits
 from multiraft.messages import Snapshot
 from multiraft.queues.apply_job import Work
@@ -54,18 +54,18 @@ from multiraft.queues.log_batch import LogBatch
 from multiraft.queues.machine_access import MachineAccess
 from multiraft.raft.progress import ProgressState
 from multiraft.raft.trace import RaftRole
+from multiraft.snapshots.batches import FileBatches
+from multiraft.snapshots.budget import Costs
+from multiraft.snapshots.standing import lacks_nothing
 from multiraft.types import Index, Role
-
-INITIAL_INDEX = 1
-"""Where a new group's log starts. The empty state there needs no file."""
 
 WRITES_MAX = 2
 """Snapshots of a host captured at a time; a captured state may hold memory until it is written."""
 SLOW_WRITES_MAX = THREADS_MAX - 1
 """The same while all of them are slow (`has_room`). One thread is left for consistency checks."""
 
-CHECKED_BYTES = 64 * 1024
-"""Entries read at a time where a log is looked through."""
+BATCHED_BYTES_MAX = 1 << 20
+"""A larger state of the budget's is written by a job of its own, which gives way to the host's thread."""
 
 ENTRY_OVERHEAD_BYTES = 32
 """Added to each entry when the log is compared with a snapshot, so that tiny entries do not pile up."""
@@ -90,6 +90,9 @@ snapshots."""
 
 class _NoRoom(StorageFull):
     """A snapshot's file did not fit on the disk."""
+
+    def __init__(self, group: Group, error: OSError) -> None:
+        super().__init__(f"not enough disk space for a snapshot of group {group.id}: {error}")
 
 
 class _Unwanted(Exception):
@@ -128,13 +131,19 @@ class Snapshots:
         self._pinned: dict[Group, list[str]] = {}
         """Paths of received files that are not installed yet."""
         self._transferred: dict[Group, set[str]] = {}
-        """Paths of files that go once outdated: early ones, the budget's, a durable machine's transfers."""
+        """Paths of files that go once outdated: early ones, and a durable machine's transfers."""
         self._early: set[Group] = set()
         """Groups whose snapshot is queued or being written, and wanted only as an early one."""
         self.for_budget: dict[Group, Index] = {}
         """The same for the log's budget, and the index up to which their entries are to go."""
         self.moved_at = 0
         """The tick at which one of those last ended, or the first was queued."""
+        self.costs = Costs()
+        self.logged_bytes_max = 0
+        """The largest of their states that goes into the log."""
+        self._batches = FileBatches(host, store, access.background)
+        self._cutting: Counter[Group] = Counter()
+        """Compaction records that are not durable yet."""
         self._unable: set[Group] = set()
         """Groups in which one of either kind has failed."""
         self._regular_bytes: dict[Group, int] = {}
@@ -198,31 +207,44 @@ class Snapshots:
     def is_able(self, group: Group) -> bool:
         """Whether its machine can take and restore snapshots, as far as is known."""
         machine = group.machine
+        restores = getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
         return (
             group not in self._unable
             and misgiving(machine) is None
-            and getattr(inner(machine).restore, "__func__", None) is not StateMachine.restore
+            and (restores or machine.snapshot_on_demand)
         )
+
+    def is_held(self, group: Group) -> bool:
+        """Whether a split or a merge keeps it from being captured now."""
+        return self._splits.holds(group)
+
+    def is_busy(self, group: Group) -> bool:
+        """Whether the budget must leave it alone for now.
+
+        It goes by the durable log. Behind a compaction that is under way, its record could go back to the
+        older snapshot, or be passed over with its state for dropping less (`StoredGroup.set_point`).
+        """
+        return self.is_taking(group) or group in self._cutting
 
     def shrink(self, group: Group, index: Index) -> None:
         """For the log's budget: take a snapshot, then drop the entries up to `index`."""
         if not self.for_budget:
             self.moved_at = self._host.ticks
         self.for_budget[group] = index
-        self._queue[group] = None
+        self._capture(group)
 
     def trim(self, group: Group, index: Index) -> bool:
         """Drop the entries up to `index` that the last snapshot covers. Returns whether there are any."""
         durable = group.machine.snapshot_on_demand
         if durable and id(group.machine) in self._host.pool.queues:
             return False  # `applied_index` might wait for the machine's current call
-        if group.raft.first_index > group.snapshot_index or group in self._writing:
+        if group.raft.first_index > group.snapshot_index:
             return False
         point = group.log.snapshot_point
         stands = self._applied_index(group) if durable else point.index
         if stands is None or min(point.index, stands) < group.raft.first_index:
             return False
-        self._cut(group, point, stands, index)
+        self._cut(group, point, stands, index, partial(self._shrunk, group))
         return True
 
     def _applied_index(self, group: Group) -> Index | None:
@@ -273,6 +295,8 @@ class Snapshots:
         if work.is_reserve:
             self._reserves[group] = work, self._host.ticks
             return
+        if group in self.for_budget:
+            self.costs.note(0 if group.machine.snapshot_on_demand else _size(work.chunks), work.capture_s)
         if group.machine.snapshot_on_demand and group not in self._files_wanted:
             # Now: what is applied meanwhile need not become durable.
             if (stands := self._applied_index(group)) is not None:
@@ -281,6 +305,8 @@ class Snapshots:
         self._files_wanted.discard(group)
         self._host.tally.slow_apply_s.pop(group.id, None)
         file = group.snapshot_file
+        if file is not None and file.for_budget and group.capture_waiters:
+            file = None  # a program's file must outlive the budget's next snapshot
         if file is not None and file.snapshot.index >= capture.index:
             self._take_waiters(group)
             self._written(group, file, None)
@@ -288,7 +314,64 @@ class Snapshots:
         self._take_waiters(group)
         if group not in self._early:
             _count_anew(group)
-        self._write(work)
+        if group in self.for_budget:
+            self._write_for_budget(work)
+        else:
+            self._write(work)
+
+    def _write_for_budget(self, work: Work) -> None:
+        group, capture, chunks = work.group, work.capture, work.chunks
+        assert capture is not None
+        assert chunks is not None
+        state = CapturedState(group.id, group.generation, capture, chunks)
+        if group.failed is not None:
+            self._written(group, None, _Unwanted())
+        elif isinstance(chunks, list) and _size(chunks) <= BATCHED_BYTES_MAX:
+            self._have_state(group, state, None)
+        else:
+            job = partial(self._host.guard.watch, group.id, WRITING, self._read_or_write, group, state)
+            done = partial(self._have_state, group)
+            self._access.read_state(group, job, done, lazy=not isinstance(chunks, list))
+
+    def _read_or_write(self, group: Group, state: CapturedState) -> CapturedState | SnapshotFile:
+        """In a worker. Returns a small state with its chunks in memory, and writes a large one."""
+        chunks, head, size = iter(self._host.pacer.paced(_while_here(group, state.chunks))), [], 0
+        for chunk in chunks:
+            head.append(bytes(chunk))
+            if (size := size + len(head[-1])) > BATCHED_BYTES_MAX:
+                (result,) = self.store.write_for_budget([attrs.evolve(state, chunks=chain(head, chunks))])
+                if isinstance(result, OSError):
+                    raise result
+                return result
+        return attrs.evolve(state, chunks=head)
+
+    def _have_state(
+        self, group: Group, state: CapturedState | SnapshotFile | None, error: BaseException | None
+    ) -> None:
+        if not isinstance(state, CapturedState):
+            if isinstance(error, OSError) and error.errno in NO_ROOM:
+                error = _NoRoom(group, error)
+            self.costs.note(0 if state is None else state.file_bytes, 0)
+            self._written(group, state, error)
+        elif group.failed is not None:
+            self._written(group, None, _Unwanted())
+        elif group in self.for_budget and _size(state.chunks) <= self.logged_bytes_max:
+            self._log_state(group, state)
+        else:
+            self._batches.write(group.machine, state, partial(self._have_state, group))
+
+    def _log_state(self, group: Group, state: CapturedState) -> None:
+        """As `_written`, for a state that goes into the compaction record."""
+        point = state.snapshot
+        self._told.pop(group, None)
+        # Otherwise raft has taken a newer one from the leader meanwhile.
+        if point.index >= group.raft.first_index - 1:
+            self.taken += 1
+            self._stand_on(group, point.index, _size(state.chunks))
+            logged = LoggedState(state.generation, [*state.chunks])
+            then = partial(self._shrunk, group, group.snapshot_file)
+            self._cut(group, point, point.index, self.for_budget[group], then, logged)
+        self._done(group)
 
     def _sync(self, group: Group, done: Done) -> None:
         """Call `sync`, unless `Work.take_state` has."""
@@ -343,9 +426,7 @@ class Snapshots:
                 return self.store.write(group.id, group.generation, capture, paced)
             except OSError as error:
                 if error.errno in NO_ROOM:
-                    raise _NoRoom(
-                        f"not enough disk space for a snapshot of group {group.id}: {error}"
-                    ) from error
+                    raise _NoRoom(group, error) from error
                 raise
 
         job = partial(self._host.guard.watch, group.id, WRITING, write)
@@ -363,20 +444,25 @@ class Snapshots:
                 break  # the next tick looks again
             del self._queue[group]
             if group.failed is None:
-                self._writing[group] = self._now()
-                self._committed.want_capture(group)
-                self._host.mark_dirty(group)
+                self._capture(group)
+
+    def _capture(self, group: Group) -> None:
+        self._writing[group] = self._now()
+        self._committed.want_capture(group)
+        self._host.mark_dirty(group)
 
     def _now(self) -> float:
         return self._host.ticks * self._host.config.tick_interval_s
 
     def _has_room(self) -> bool:
-        """A group that waits for its capture behind a slow call in the pool does not count."""
+        """A group that waits for its capture behind a slow call in the pool does not count. Nor do the
+        budget's snapshots, which have a bound of their own."""
         busy = self._host.pool.queues
         began = [
             since
             for group, since in self._writing.items()
-            if group in self._told or not ("slow" in group.warnings and id(group.machine) in busy)
+            if group not in self.for_budget
+            and (group in self._told or not ("slow" in group.warnings and id(group.machine) in busy))
         ]
         return has_room(began, self._now(), WRITES_MAX, SLOW_WRITES_MAX)
 
@@ -393,12 +479,28 @@ class Snapshots:
                 self._committed.want_capture(group)
                 self._host.need_pass()
 
+    def _shrunk(self, group: Group, replaced: SnapshotFile | None = None) -> None:
+        """The budget's compaction record is durable. Only now may the file go that the group stood on."""
+        if group.failed is not None:
+            return
+        if replaced is not None and group.snapshot_file is replaced:
+            group.snapshot_file = None  # the log has the state
+        if self._host.disk_full or group.machine.snapshot_on_demand or group in self._transferred:
+            self._compacted(group)
+        else:
+            self._drop_outdated(group, replaced)
+
+    def _drop_outdated(self, group: Group, file: SnapshotFile | None) -> None:
+        if file is not None and file.for_budget:
+            self._background.at_files(group.machine, partial(self.store.drop_outdated, file), self._pruned)
+
     def _compacted(self, group: Group) -> None:
         """The compaction record, or an early file, is durable: older files may go."""
         if group.failed is not None:
             return
         keep = 0 if self._host.disk_full else self._host.config.max_snapshot_files
-        file, below = group.snapshot_file, 0
+        file, point = group.snapshot_file, group.log.snapshot_point.index
+        below = point if self._host.disk_full else 0
         if group.machine.snapshot_on_demand:
             below = group.raft.first_index - 1
             if file is not None and file.snapshot.index < below:
@@ -412,7 +514,7 @@ class Snapshots:
             file = group.snapshot_file
             needed = [*self._pinned.get(group, ()), *([] if file is None else [file.path])]
             # Nor need the newest one be known here: the worker may just have written it.
-            self.store.prune(group.id, keep, needed, below, spent)
+            self.store.prune(group.id, keep, needed, below, spent, point)
 
         self._background.at_files(group.machine, prune, self._pruned)
 
@@ -446,6 +548,9 @@ class Snapshots:
         self._reserves.pop(group, None)
         self._look_again.pop(group, None)
         self._queue.pop(group, None)
+        self._batches.forget(group.machine)
+        if not self._told.get(group):
+            self._told.pop(group, None)
 
     def install(self, group: Group, file: SnapshotFile, done: Callable[[], None]) -> None:
         """Replace the group's state by a received snapshot that the log has recorded."""
@@ -480,6 +585,7 @@ class Snapshots:
         if error is not None:
             self._host.stop_group(group, failure_in(group.id, "restore", error))
             return
+        self._drop_outdated(group, group.snapshot_file)
         group.snapshot_file = file
         if group.machine.snapshot_on_demand:
             self._transferred.setdefault(group, set()).add(file.path)
@@ -534,8 +640,10 @@ class Snapshots:
             # Of raft's own entries the machine knows nothing. Those at the end stay, as they say at the
             # next start that it lacks no other: `standing_of`. One that passes over proposals may lack
             # some; behind the next one that it takes, the log can be cut.
-            if _lacks_nothing(group.log, stands, point.index):
-                self._cut(group, point, stands, self.for_budget.get(group, 0))
+            if lacks_nothing(group.log, stands, point.index):
+                self._cut(
+                    group, point, stands, self.for_budget.get(group, 0), partial(self._compacted, group)
+                )
         self._done(group)
 
     def _done(self, group: Group) -> None:
@@ -551,7 +659,8 @@ class Snapshots:
             or group.bytes_since_snapshot >= group.snapshot_interval_bytes
         ):
             self.interval_ended(group)  # it may be idle from now on
-        self.start()
+        if self._queue or self._reserves:
+            self.start()
 
     def _failed(self, group: Group, error: BaseException) -> MultiraftError:
         failure: MultiraftError
@@ -563,8 +672,11 @@ class Snapshots:
             failure = StorageFull(str(error))
         elif self._is_optional(group):
             failure = failure_in(group.id, "snapshot", error)
-            self._unable.add(group)
-            self._host.guard.failed(group.id, "snapshot", failure, "it gets no more early snapshots")
+            effect = "its log is kept for now"
+            if not isinstance(error, OSError):  # that is the disk's, and may pass
+                self._unable.add(group)
+                effect = "it gets no more early snapshots"
+            self._host.guard.failed(group.id, "snapshot", failure, effect)
         elif isinstance(error, OSError):
             # The shared disk's trouble stops the host.
             kind = StorageFull if error.errno in NO_ROOM else StorageFailed
@@ -587,6 +699,8 @@ class Snapshots:
                 return
             _count_anew(group)
         elif known is not None and known.snapshot.index >= file.snapshot.index:
+            if known.for_budget:
+                self._compacted(group)  # a program's file beside it counts as a generation
             return
         if file.snapshot.index < group.raft.first_index - 1:
             return  # raft took a newer one from the leader meanwhile, which is being installed
@@ -597,18 +711,31 @@ class Snapshots:
             self._transferred.setdefault(group, set()).add(file.path)
             self._compacted(group)
             return
+        self._stand_on(group, file.snapshot.index, file.file_bytes)
+        then = partial(self._compacted, group)
+        if group in self.for_budget:
+            then = partial(self._shrunk, group, None if known is file else known)
+        self._cut(group, file.snapshot, file.snapshot.index, self.for_budget.get(group, 0), then)
+
+    def _stand_on(self, group: Group, index: Index, size: int) -> None:
         if self._events.on:
-            self._events.emit(SnapshotTaken(group.id, file.snapshot.index, file.file_bytes))
+            self._events.emit(SnapshotTaken(group.id, index, size))
         self._regular_bytes.pop(group, None)
-        group.snapshot_index = file.snapshot.index
-        if group in self.for_budget and known is not file:
-            self._transferred.setdefault(group, set()).add(file.path)
-        self._cut(group, file.snapshot, file.snapshot.index, self.for_budget.get(group, 0))
+        group.snapshot_index = index
 
-    def _cut(self, group: Group, point: Snapshot, stands: Index, old: Index) -> None:
-        """Drop entries that nobody here needs: `point` is durable, and the machine has all up to `stands`.
+    def _cut(
+        self,
+        group: Group,
+        point: Snapshot,
+        stands: Index,
+        old: Index,
+        then: Callable[[], None],
+        state: LoggedState | None = None,
+    ) -> None:
+        """Drop entries that nobody here needs, and call `then` when that is durable.
 
-        The default tail keeps none up to `old`.
+        The machine has all up to `stands`. `point` is durable, or comes with its `state`. The default tail
+        keeps no entry up to `old`.
         """
         # A tail stays for followers that are a little behind: entries are cheaper than a snapshot.
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
@@ -617,11 +744,23 @@ class Snapshots:
             index = max(index, min(old, point.index))
         index = min([index, stands, *held(group, point.index)])
         index = max(index, group.raft.first_index - 1)
-        self._log.compact(group, point, index, partial(self._compacted, group))
+        self._cutting[group] += 1
+        self._log.compact(group, point, index, partial(self._is_cut, group, then), state)
+
+    def _is_cut(self, group: Group, then: Callable[[], None]) -> None:
+        self._cutting[group] -= 1
+        if not self._cutting[group]:
+            del self._cutting[group]
+        then()
 
     def _pruned(self, _: None, error: BaseException | None) -> None:
         if error is not None:
             self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
+
+
+def _size(chunks: Iterable[bytes] | None) -> int:
+    """0 for chunks that are made only as they are read."""
+    return sum(map(len, chunks)) if isinstance(chunks, list) else 0
 
 
 def _while_here(group: Group, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -666,13 +805,16 @@ def _tail_start(group: Group, point: Index, kept: int) -> Index:
 def own_tail(group: Group) -> int | None:
     """`snapshot_keep_entries`, if the program has set it."""
     kept = group.limit("snapshot_keep_entries")
-    return None if kept == _DEFAULTS.snapshot_keep_entries.default else kept
+    is_set = kept != _DEFAULTS.snapshot_keep_entries.default
+    return kept if is_set or group.limits.get("snapshot_keep_entries") is not None else None
 
 
 def has_own_interval(group: Group) -> bool:
     return (
         group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
         or group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
+        or group.limits.get("snapshot_interval_entries") is not None
+        or group.limits.get("snapshot_interval_bytes") is not None
     )
 
 
@@ -701,104 +843,6 @@ def held(group: Group, point: Index) -> Iterator[Index]:
                 continue
         if point - needed <= intervals * group.snapshot_interval_entries:
             yield needed
-
-
-def usable_file(log: GroupLog, files: list[SnapshotFile]) -> SnapshotFile | None:
-    """The newest file that fits the log, so that its state may be restored and the log followed.
-
-    A file counts only where the log still has its very entry (same index, same term): then the
-    logs agree up to there (thesis §3.5). A received file whose installation was never recorded
-    may lie beyond the log or beside it; it is not used. That index and term name one entry is
-    so within a generation; a file of an earlier one counts up to where that ended.
-    """
-    meta = GroupMeta.decode(log.meta) if files else None
-    for file in files:
-        index, term = file.snapshot.index, file.snapshot.term
-        assert meta is not None
-        if (
-            log.snapshot_point.index <= index <= log.last_index()
-            and log.term(index) == term
-            and meta.counts(file.generation, index)
-        ):
-            return file
-    return None
-
-
-@attrs.frozen
-class Standing:
-    """How a machine is brought up to its group's log."""
-
-    file: SnapshotFile | None
-    """The newest one that may be sent."""
-    index: Index
-    """Where the machine stands then."""
-    restore: bool
-    """Whether it has to be restored from the file."""
-
-
-def _check_reached(log: GroupLog, files: list[SnapshotFile]) -> None:
-    """A state that was captured here had its log on this disk, committed: that never gets shorter.
-
-    Raises: MemberForgotten.
-    """
-    last = log.last_index()
-    for file in files:
-        if not file.received and file.snapshot.index > last:
-            if not GroupMeta.decode(log.meta).counts(file.generation, file.snapshot.index):
-                continue
-            raise MemberForgotten(
-                f"group {log.group}: {file.path} was taken here at index {file.snapshot.index}, and the log "
-                f"ends at {last}: it lost entries, as when an older copy is put back. Bring back the log "
-                "that belongs to it; or remove the group here, and this member from it, and join again"
-            )
-
-
-def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine) -> Standing:
-    """How to bring `machine` up to its group's snapshot.
-
-    Raises:
-        MemberForgotten: The log ends before a snapshot that was taken here.
-        SnapshotInvalid: The file that the log needs is missing or damaged.
-        StorageFailed: The machine is ahead of the log, so the log has lost entries.
-    """
-    _check_reached(log, files)
-    file = usable_file(log, files)
-    applied = applied_of(machine)
-    if applied == HALF_INDEX and log.snapshot_point.term == 1:  # where it began: no leader has that term
-        applied = max(applied, log.snapshot_point.index)
-    if applied > log.last_index():
-        raise StorageFailed(
-            f"group {log.group}: the state machine has applied up to {applied}, but the log ends at "
-            f"{log.last_index()}: the log lost entries, or that state is not this log's. Give the host back "
-            "the log that belongs to it; or remove the group here, and this member from it, and join again"
-        )
-
-    def lacks(index: Index) -> bool:
-        return applied < index and not (machine.snapshot_on_demand and _lacks_nothing(log, applied, index))
-
-    if file is not None and lacks(file.snapshot.index):
-        return Standing(file, file.snapshot.index, restore=True)
-    point = log.snapshot_point.index
-    if point > INITIAL_INDEX and lacks(point):
-        raise SnapshotInvalid(
-            f"group {log.group}: the log needs an intact snapshot file at index {point} or above, and none "
-            "is left. Restore the `snapshots` directory, or a durable state machine's own files. If other "
-            "hosts have the group, you can instead remove it here, and this member from it, and join again"
-        )
-    return Standing(file, max(applied, point), restore=False)
-
-
-def _lacks_nothing(log: GroupLog, applied: Index, point: Index) -> bool:
-    """Whether the log itself shows that a durable machine at `applied` had all there was up to `point`."""
-    at = max(applied, INITIAL_INDEX)
-    if at < log.first_index() - 1:
-        return False
-    while at < point:
-        runs = log.runs(at + 1, point, CHECKED_BYTES)
-        if any(run.origin and (not run.kind or Change.place_in(run.payloads[0])) for run in runs):
-            return False
-        at = runs[-1].last
-    return True
 
 
 def _count_anew(group: Group, keep: int = 0) -> None:

@@ -67,11 +67,11 @@ def test_a_snapshot_with_members_of_a_later_version_stops_its_group() -> None:
 
 def test_a_log_of_a_later_version_is_left_to_that(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as later:
-        later.setattr(log_format, "FORMAT_VERSION", 2)
+        later.setattr(log_format, "FORMAT_VERSION", 3)
         host = BenchHost()
         host.create(7)
         files = host.power_cut()
-    with pytest.raises(CorruptRecord, match=r"format 2 is not known .* start this host with the version"):
+    with pytest.raises(CorruptRecord, match=r"format 3 is not known .* start this host with the version"):
         BenchHost(files)
 
 

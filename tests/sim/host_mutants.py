@@ -208,7 +208,7 @@ def received_files_are_deleted_with_the_old_ones() -> Iterator[None]:
     """Only the file that the group stands on is kept, and not the one that waits to be installed."""
     real = SnapshotFiles.prune
 
-    def prune(self: SnapshotFiles, group: GroupId, _: int, needed: list[str], below: int, __: object) -> None:
+    def prune(self: SnapshotFiles, group: GroupId, _: int, needed: list[str], below: int, *__: Any) -> None:
         real(self, group, -1, needed[-1:], below)
 
     with replaced(SnapshotFiles, "prune", prune):

@@ -212,8 +212,8 @@ class RecordingBatch:
         self.real.snapshot(group, snapshot)
         self._do(group, _restart(snapshot))
 
-    def compact(self, group: GroupId, snapshot: Snapshot, index: Index) -> None:
-        self.real.compact(group, snapshot, index)
+    def compact(self, group: GroupId, snapshot: Snapshot, index: Index, state=None) -> None:
+        self.real.compact(group, snapshot, index, state)
         # The log never takes a base below the one that is durable now.
         self._do(group, _compact(snapshot, max(index, self._journal.durable[group].base)))
 

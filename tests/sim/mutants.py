@@ -380,8 +380,8 @@ def log_is_cut_beyond_what_the_machine_has() -> Iterator[None]:
     """The next start can't tell whether the machine lacks proposals, or only entries of raft's own."""
     real = Snapshots._cut
 
-    def cut(self: Snapshots, group: Group, point: Snapshot, _: Index) -> None:
-        real(self, group, point, point.index)
+    def cut(self: Snapshots, group: Group, point: Snapshot, _: Index, *rest: Any) -> None:
+        real(self, group, point, point.index, *rest)
 
     with replaced(Snapshots, "_cut", cut):
         yield

@@ -10,7 +10,7 @@ from multiraft.groups.meta import GroupMeta
 from multiraft.groups.unions import Unite
 from multiraft.interfaces import SnapshotFile
 from multiraft.messages import EntryKind, HardState, Run
-from multiraft.snapshots.take import standing_of
+from multiraft.snapshots.standing import standing_of
 from multiraft.storage.memory import MemoryFiles
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.test_apply_paths import Durable, send
