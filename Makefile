@@ -106,6 +106,7 @@ presubmit: check docs build
 	codes=; $(call RUN,$(JOBS),not full or ($(VIRTUAL) and not (costly or plain))); \
 		MULTIRAFT_BUILD=python $(call RUN,$(JOBS),plain and $(VIRTUAL) and not costly); $(VERDICT)
 	for each in $(SIMULATORS); do $(BIN)/python -m tests.sim $$each --seeds 4 || exit; done
+	for each in $(SIMULATORS); do $(BIN)/python -m tests.sim $$each --seeds 2 --first 10000000 || exit; done
 	$(MAKE) test-timing WITHOUT=release ARGS="$(PROMISES)"
 
 costs: ARGS = --costs-file build/costs.tsv

@@ -11,7 +11,7 @@ import trio
 
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.faults import FAULTS
-from tests.nemesis.hosts import CAN_STALL, open_hosts
+from tests.nemesis.hosts import CAN_STALL, TIGHT_BUDGET, open_hosts
 from tests.nemesis.run import Run, say
 
 
@@ -39,6 +39,7 @@ def parse():
     add("--fault-seconds", type=positive, default=15, help="longest duration of a fault")
     add("--leader-wait", type=positive, default=10, help="leader_wait_s of the hosts")
     add("--tenants", action="store_true", help="run open_cluster with explicit ranges, not a database")
+    add("--tight-budget", action="store_true", help="the log's budget acts all the time")
     add("--every-call", action="store_true", help="go on until each public call has been made")
     add("--stale-reads", action="store_true", help="plant an anomaly, which the check must find")
     return parser.parse_args()
@@ -46,7 +47,8 @@ def parse():
 
 async def run(folder, options):
     fields = {"ranges": "explicit"} if options.tenants else {}
-    async with open_hosts(folder, options.hosts, fields, leader_wait_s=options.leader_wait) as cluster:
+    host_fields = {"leader_wait_s": options.leader_wait} | (TIGHT_BUDGET if options.tight_budget else {})
+    async with open_hosts(folder, options.hosts, fields, **host_fields) as cluster:
         await (nemesis := Run(cluster, options)).run()
     return dict(nemesis.counts)
 

@@ -28,6 +28,13 @@ from tests.transport.proxy import open_proxy
 TIMEOUT_S = 150
 SMALL_LOG = {"snapshot_interval_entries": 200, "snapshot_keep_entries": 50, "segment_bytes": 4 << 20}
 """So that a host that was away needs snapshots."""
+TIGHT_BUDGET = {
+    "snapshot_interval_entries": 10_000,
+    "snapshot_keep_entries": 1000,
+    "segment_bytes": 64 << 10,
+    "max_log_bytes": 256 << 10,
+}
+"""The default intervals, and the smallest budget: that alone cuts the log."""
 CAN_STALL = sys.platform == "linux" and shutil.which("cc") is not None
 FORKS = multiprocessing.get_context("forkserver")
 """A new interpreter would spend a second of CPU on imports at each start."""

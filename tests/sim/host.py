@@ -136,8 +136,7 @@ class SimHost(Process):
                     scheduler.look_at(other.address)
 
     def _log_sizes(self):
-        plan = self.plan
-        return plan.segment_bytes, plan.cache_bytes, max(plan.total_bytes, 4 * plan.segment_bytes)
+        return self.plan.log_sizes
 
     def _opened(self, store, identity, settings):
         self._outlive_promise(identity, settings.promise_us)

@@ -41,6 +41,9 @@ HOST_FAULTS = ("clock_steps", "crash_loops", "copies", "resends")
 PLAIN_SEEDS = 100
 """Seeds of the engine simulator without `HOST_FAULTS`: test_mutants.py knows which of them find which bug."""
 
+BUDGET_SEEDS = 10_000_000
+"""From this seed on, in every simulator, the log's budget is so small that it acts all the time."""
+
 TICKS = (0.02, 0.05, 0.2)
 SPLIT_EVERY_S = (0.0, 0.0, 0.3, 1.0, 3.0)
 """Not while hosts move: members that join then, in many groups, may be found by none (docs/invariants.md)."""
@@ -114,6 +117,13 @@ class Plan:
         longest = 2 * self.election_ticks * self.tick_interval_s
         return max(longest, *(2 * max(ELECTION_TICKS) * tick for tick in TICKS)) if self.restless else longest
 
+    @property
+    def log_sizes(self) -> tuple[int, int, int]:
+        """Bytes of a segment, of the cache and of the whole log."""
+        if self.seed >= BUDGET_SEEDS:
+            return 4096, self.cache_bytes, (16 << 10, 32 << 10, 96 << 10)[self.seed % 3]
+        return self.segment_bytes, self.cache_bytes, max(self.total_bytes, 4 * self.segment_bytes)
+
     def redrawn(self, source: random.Random) -> Plan:
         """The plan that a start of a host goes by: the same, or with other settings."""
         if not self.restless:
@@ -142,6 +152,11 @@ class Plan:
         )
 
     def config(self, address: str) -> HostConfig:
+        limits = {"snapshot_keep_entries": self.snapshot_keep_entries}
+        if self.seed < BUDGET_SEEDS:  # the budget gives way to what a program has set
+            limits["snapshot_interval_entries"] = self.snapshot_interval_entries
+        elif self.seed % 4:
+            limits = {}
         return HostConfig(
             data_dir="/data",
             listen=address,
@@ -159,10 +174,9 @@ class Plan:
             max_inflight_messages=self.max_inflight_messages,
             max_inflight_bytes=max(self.max_inflight_bytes, self.max_message_bytes),
             max_uncommitted_bytes=self.max_uncommitted_bytes,
-            snapshot_interval_entries=self.snapshot_interval_entries,
-            snapshot_keep_entries=self.snapshot_keep_entries,
             max_snapshot_files=self.max_snapshot_files,
             max_pass_s=LOOKS * self.clock_step_s if self.clock_step_s else 0.005,
+            **limits,
         )
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.sim.cluster import SimulationFailed, simulate
 from tests.sim.mutants import MUTANTS
-from tests.sim.plan import draw_plan, draw_plan_with_lost_disk
+from tests.sim.plan import BUDGET_SEEDS, draw_plan, draw_plan_with_lost_disk
 from tests.tiers import variants
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -36,6 +36,12 @@ def test_no_rule_is_broken_by_full_disks() -> None:
     for seed in range(10):
         plan = draw_plan(seed)
         simulate(seed, plan=attrs.evolve(plan, faults=(*plan.faults, "full_disk", "full_disk")))
+
+
+@pytest.mark.slow
+def test_no_rule_is_broken_by_a_tiny_budget() -> None:
+    outcomes = [simulate(seed) for seed in range(BUDGET_SEEDS, BUDGET_SEEDS + 24)]
+    assert sum(each.snapshots for each in outcomes) > 100
 
 
 @pytest.mark.slow

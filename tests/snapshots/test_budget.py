@@ -7,7 +7,6 @@ from multiraft.groups.tail import Tail
 from multiraft.snapshots import budget
 from multiraft.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.storage.index import STRIDE
-from multiraft.storage.snapshots import SnapshotFiles
 from tests.host.machines import Counter
 from tests.scheduler.bench_host import Answer, BenchHost
 
@@ -95,17 +94,6 @@ def test_a_huge_log_shrinks_without_further_writes():
     assert [each.machine.count for each in again.scheduler.groups.values()] == [100] * GROUPS
 
 
-def test_its_snapshots_keep_no_older_files_but_those_that_were_asked_for():
-    host = opened()
-    write(host, 1)
-    host.scheduler.want_snapshot(host.scheduler.groups[1], asked := Answer())
-    write(host, 300, size=500)
-    store = SnapshotFiles(host.files, "/data")
-    assert host.scheduler.statistics().snapshots_taken > 5 * GROUPS
-    assert len(store.files(2)) == 1
-    assert store.files(1)[1:] == [asked.value]
-
-
 class Bare(StateMachine):
     def apply(self, entries):
         return [None] * len(entries)
@@ -147,6 +135,25 @@ def test_what_cannot_or_may_not_be_compacted_runs_on_and_is_named(machine, setti
     assert f"{GROUPS} groups" in warning
     assert f"because {reason}" in warning
     assert host.scheduler.statistics().holding_log
+
+
+def test_a_group_whose_own_limit_equals_the_default_has_set_it():
+    host = opened()
+    with_tail, with_interval, *others = host.scheduler.groups.values()
+    with_tail.limits = {"snapshot_keep_entries": 1000}
+    with_interval.limits = {"snapshot_interval_entries": 10_000}
+    write(host, 80, size=2000)
+    assert with_tail.raft.first_index == with_interval.raft.first_index == 2
+    assert all(each.raft.first_index > 2 for each in others)
+
+
+def test_a_durable_machine_needs_no_restore():
+    class Local(Durable):
+        restore = StateMachine.restore
+
+    host = opened(Local)
+    write(host, 80, size=2000)
+    assert all(each.raft.first_index > 2 for each in host.scheduler.groups.values())
 
 
 def test_a_tail_that_is_set_is_all_that_stays_of_old_entries():

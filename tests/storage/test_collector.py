@@ -144,7 +144,7 @@ def test_entries_are_not_copied_before_the_budget_has_had_its_turn() -> None:
     created(store, 2)
     fill(store, 2, 1, 4, 300)
     fill(store, 1, 1, 60)
-    write(store, lambda b: b.compact(1, point(60), 60))
+    write(store, lambda b: b.compact(1, point(60), 45))
     assert not store.collect(settled=0).more
     assert store.statistics().bytes_copied == 0
     store.collect(settled=store.place_before(0))
