@@ -138,7 +138,7 @@ class GroupStopped(Event):
 
 @attrs.frozen
 class SnapshotTaken(Event):
-    """A snapshot of the group's state at `index` is on disk; `bytes` is its file's size."""
+    """A snapshot of the group's state at `index` is on disk; `bytes` is its size."""
 
     _level: ClassVar[int] = DEBUG
     _text: ClassVar[str] = "snapshot taken"
