@@ -20,6 +20,7 @@ QUICK = {
     "postgres": (),
     "contention": ("--seconds", "2"),
     "scaling": ("--seconds", "3"),
+    "aging": ("--age", "200000", "--seconds", "10"),
     "etcd": ("--seconds", "3"),
     "rate": (),
     "overload": (),
@@ -36,7 +37,7 @@ QUESTIONS = tuple(QUICK)
 
 
 def commands(question: str, quick: bool, groups_max: int) -> list[list[str]]:
-    runs = "1" if quick else "3"
+    runs = "1" if quick or question == "aging" else "3"
     script = [sys.executable, str(HERE / f"bench_{question}.py"), "--record", "--runs", runs]
     made = [*script, *QUICK[question]] if quick else [*script]
     if question == "idle":

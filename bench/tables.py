@@ -19,7 +19,7 @@ Line = dict[str, Any]
 
 def newest(question: str) -> list[Line]:
     """What was recorded last for each row, in the order in which the rows came first."""
-    if question in ("postgres", "contention", "scaling", "etcd", "scaleout"):
+    if question in ("postgres", "contention", "scaling", "aging", "etcd", "scaleout"):
         return last_run(question)
     found: dict[str, Line] = {}
     for line in recorded(question):
@@ -174,6 +174,19 @@ def scaling(lines: Sequence[Line]) -> str:
     return f"![Throughput by groups](plots/scaling.svg)\n\n{figures}"
 
 
+def aging(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "{groups:,} groups, aged by {age:,} writes".format_map(lines[0]["row"]),
+        "{state}",
+        per_second="writes/s",
+        p99_ms="p99, ms",
+        rss_mib="memory, MiB",
+        log_mib="log, MiB",
+        answer_s="restart, s",
+    )
+
+
 def rate(lines: Sequence[Line]) -> str:
     return columns(
         lines,
@@ -275,6 +288,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "postgres": postgres,
     "contention": contention,
     "scaling": scaling,
+    "aging": aging,
     "etcd": etcd,
     "rate": rate,
     "overload": overload,
@@ -330,10 +344,13 @@ def about(question: str, figure: str, **row: object) -> str:
 def speed() -> str:
     """The headline figures. What is not recorded is left out."""
     rows = []
-    for groups, in_flight in ((48, 1024), (10_000, 8192)):
-        with suppress(NotRecorded):
-            rate = about("scaling", "per_second", mode="write", groups=groups, outstanding=in_flight)
-            rows.append([f"Engine: small writes in {groups:,} groups", rate, ""])
+    with suppress(NotRecorded):
+        rate = about("scaling", "per_second", mode="write", groups=48, outstanding=1024)
+        rows.append(["Engine: small writes in 48 groups", rate, ""])
+    with suppress(NotRecorded):
+        rate = about("aging", "per_second", state="aged")
+        name = "Engine: small writes in {groups:,} groups, after {age:,} writes"
+        rows.append([name.format_map(newest("aging")[0]["row"]), rate, ""])
     for workload, name in (("put", "puts"), ("batch", "transfers between two ranges")):
         with suppress(NotRecorded):
             rate, ratio = (

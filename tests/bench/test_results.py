@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from bench import figures, measure
+from bench import bench_aging, figures, measure
 from bench.figures import QUESTIONS
 from bench.measure import Bench, Figure, Figures, Missing, RunFailed, percentile, recorded, summed_up
-from bench.tables import PAGES, TABLES, filled_in, newest, speed
+from bench.tables import PAGES, TABLES, about, filled_in, newest, speed
 
 MACHINE = {
     "cpu": "x",
@@ -140,6 +140,21 @@ def test_the_headline_has_only_what_was_recorded(bench: Bench) -> None:
     assert speed().splitlines()[2:] == ["| Engine: small writes in 48 groups | 12,000 |  |"]
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("bench")
+def test_the_headline_for_many_groups_is_the_aged_row_of_a_real_run(monkeypatch) -> None:
+    monkeypatch.setattr(bench_aging, "INFLIGHT", 8)
+    monkeypatch.setattr(bench_aging, "WARMUP_S", 0)
+    monkeypatch.setattr("sys.argv", ["-", "--groups", "6", "--age", "300", "--seconds", "0.5", "--record"])
+    bench_aging.main()
+    states = {line["row"]["state"]: line["figures"] for line in newest("aging")}
+    assert list(states) == ["new", "aged", "host down", "catching up"]
+    assert [name for name in states if "answer_s" in states[name]] == ["aged", "catching up"]
+    assert "| 6 groups, aged by 300 writes | writes/s |" in TABLES["aging"](newest("aging"))
+    rate = about("aging", "per_second", state="aged")
+    assert speed().splitlines()[2:] == [f"| Engine: small writes in 6 groups, after 300 writes | {rate} |  |"]
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(measure.ROOT)))
 def test_a_page_shows_what_was_recorded(page: Path) -> None:
     """`make plots` puts the figures there."""
@@ -154,9 +169,9 @@ def test_every_recorded_line_names_its_machine(question: str) -> None:
         assert line["machine"].keys() >= MACHINE.keys(), json.dumps(line)
 
 
-@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions", "rate"}))
+@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions", "rate", "aging"}))
 def test_short_runs_publish_no_p99(question: str) -> None:
-    """Only the runs of transactions and fixed rates always last 10 s."""
+    """Only the runs of transactions, fixed rates and aged hosts always last 10 s."""
     assert "p99" not in TABLES[question](newest(question))
 
 

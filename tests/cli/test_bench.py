@@ -60,6 +60,7 @@ def report(operations: int, latencies_us: Sequence[int]) -> dict[str, object]:
         "cpu_s": 1.0,
         "syncs": 100,
         "rss_bytes": 64 << 20,
+        "log_bytes": 128 << 20,
         "counters": {},
     }
 
@@ -72,6 +73,7 @@ def test_summary_adds_up_the_hosts() -> None:
     assert found["cpu_us_per_operation"] == 500
     assert found["cpu_percent_per_host"] == [50.0, 50.0]
     assert found["rss_mib_per_host"] == [64.0, 64.0]
+    assert found["log_mib_per_host"] == [128.0, 128.0]
     assert found["fdatasync_per_second"] == 100
     assert found["latency_ms"] == {"p50": 51.0, "p99": 500.0, "max": 500.0}
 

@@ -46,6 +46,7 @@ KEYS = {
     "cpu_us_per_operation",
     "cpu_percent_per_host",
     "rss_mib_per_host",
+    "log_mib_per_host",
     "fdatasync_per_second",
 }
 
@@ -148,6 +149,7 @@ def test_bench_says_what_it_measured(disk: Path) -> None:
         if "µs per operation" in result.out:
             break
     assert "operations/s" in result.out
+    assert re.search(r"log per host +64 MiB", result.out)
     assert "µs per operation" in result.out
 
 

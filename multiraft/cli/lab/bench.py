@@ -21,16 +21,28 @@ from multiraft.cli.lab.fit import fit as find_fit
 from multiraft.cli.lab.fit_page import fit_words
 from multiraft.cli.lab.report import check_place, document_of, read_report, write_report
 from multiraft.cli.lab.run import Plan
-from multiraft.cli.lab.sweep import SWEPT, Numbers, Workloads, measure_all
+from multiraft.cli.lab.sweep import SWEPT, Numbers, Workloads, Writes, measure_all
 from multiraft.cli.lab.ycsb import MODE
 from multiraft.cli.output import print_facts, print_json, print_table, progress
 from multiraft.cli.settings import settings_option
 from multiraft.compiled import BUILD
+from multiraft.counts import count
 
 RECORD_BYTES = 1000
 """Size of YCSB's records: ten fields of a hundred bytes."""
 MODES = ("write", "callback-write", "read", "lease-read", "mixed", "idle", *TRANSACTION_MODES)
-FIT_TAKES = ("fit", "hosts", "groups", "seconds", "settings", "report", "compare", "data_dir", "as_json")
+FIT_TAKES = (
+    "fit",
+    "hosts",
+    "groups",
+    "age",
+    "seconds",
+    "settings",
+    "report",
+    "compare",
+    "data_dir",
+    "as_json",
+)
 FIT_LOAD_TAKES = ("rate", "p99_ms", "payload", "inflight", "warmup", "forwarded")
 OTHERS_MATTER = 0.2
 """Processors taken by other programs above which a line says so."""
@@ -82,6 +94,12 @@ OTHERS_MATTER = 0.2
     default=3.0,
     show_default=True,
     help="Seconds of load before measuring.",
+)
+@click.option(
+    "--age",
+    type=Writes(),
+    default=0,
+    help="First make this many writes in total, such as 10M, to measure hosts in their steady state.",
 )
 @click.option("--mode", type=click.Choice(MODES), default="write", show_default=True)
 @click.option(
@@ -164,6 +182,7 @@ def command(
 
     \b
       multiraft bench --groups 1000 --seconds 10
+      multiraft bench --groups 5000 --age 10M --rate 500
       multiraft bench --rate 5000 --report report.html
       multiraft bench --machines app:machines --proposal app:payload --fit --rate 500 --p99-ms 50
     """
@@ -274,7 +293,7 @@ def _check_fits_fit(*, is_loaded: bool) -> None:
             continue
         if name not in FIT_LOAD_TAKES:
             raise click.UsageError(f"--fit cannot be combined with {option}")
-        if not is_loaded:
+        if not is_loaded and not (name == "payload" and context.params["age"]):
             raise click.UsageError(f"--fit cannot be combined with {option}, unless --p99-ms is given")
         if isinstance(value, tuple) and len(value) > 1:
             raise click.UsageError(f"--fit takes only one value of {option}")
@@ -300,7 +319,7 @@ def _fit(
     if report:
         write_report(report, document_of([], data_dir, found), earlier)
     if as_json:
-        print_json(found)
+        print_json({name: value for name, value in found.items() if name != "footprint"})
         return
     print_table(
         "multiraft bench --fit",
@@ -319,6 +338,7 @@ def _print(result: dict[str, Any], others: float) -> None:
         "build": BUILD,
         "hosts, groups": f"{result['hosts']}, {result['groups']}",
         **{name: result[name] for name in ("machines", "proposal") if name in result},
+        **({"aged by": count(result["age"], "write")} if "age" in result else {}),
         "measured": f"{result['seconds']:.1f} s",
     }
     if result["mode"] != "idle":
@@ -338,6 +358,7 @@ def _print(result: dict[str, Any], others: float) -> None:
     facts |= {
         "CPU per host": ", ".join(f"{each:g} %" for each in result["cpu_percent_per_host"]),
         "memory per host": ", ".join(f"{each:g} MiB" for each in result["rss_mib_per_host"]),
+        "log per host": ", ".join(f"{each:g} MiB" for each in result["log_mib_per_host"]),
         "fdatasync": f"{result['fdatasync_per_second']:,.0f}/s",
     }
     if "faults" in result:
@@ -372,6 +393,7 @@ def _print_sweep(plans: Sequence[Plan], results: Sequence[dict[str, Any]]) -> No
         "µs per operation",
         "CPU % per host",
         "MiB per host",
+        "log MiB",
     ]
     rows = [
         [
@@ -382,6 +404,7 @@ def _print_sweep(plans: Sequence[Plan], results: Sequence[dict[str, Any]]) -> No
             result["cpu_us_per_operation"],
             round(sum(result["cpu_percent_per_host"]) / plan.hosts, 1),
             round(sum(result["rss_mib_per_host"]) / plan.hosts, 1),
+            round(sum(result["log_mib_per_host"]) / plan.hosts, 1),
         ]
         for plan, result in zip(plans, results, strict=True)
     ]

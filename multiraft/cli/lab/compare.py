@@ -9,9 +9,9 @@ from typing import Any
 
 from multiraft.cli.lab.words import NAMES, plan_name, taken_by_others, with_unit
 
-COMPARED = ("per_second", "p50_ms", "p99_ms", "max_ms", "cpu_us_per_operation", "rss_mib")
-COMPARED_IDLE = ("cpu_percent", "rss_mib")
-PLAN = ("mode", "hosts", "groups", "payload", "inflight", "rate", "forwarded")
+COMPARED = ("per_second", "p50_ms", "p99_ms", "max_ms", "cpu_us_per_operation", "rss_mib", "log_mib")
+COMPARED_IDLE = ("cpu_percent", "rss_mib", "log_mib")
+PLAN = ("mode", "hosts", "groups", "payload", "inflight", "rate", "forwarded", "age")
 """What has to be the same for two results to be of the same plan."""
 CHANCE_MAX = 0.05
 """How often two reports of the same may be called different."""
@@ -118,6 +118,9 @@ def _notes(document: Mapping[str, Any], earlier: Mapping[str, Any], *, alone: bo
     matched = [(point, counterpart(point, earlier, alone=alone)) for point in document["points"]]
     if not any(found for _, found in matched) and not (document["fit"] and earlier["fit"]):
         notes.append(f"{name}: measured nothing of the same kind, so there is nothing to compare.")
+    if document["fit"] and earlier["fit"] and document["fit"].get("age") != earlier["fit"].get("age"):
+        then, now = (_said(each["fit"].get("age")) for each in (earlier, document))
+        notes.append(f"{name}: not the same load: age was {then}, and is {now}.")
     for point, found in matched:
         if found is None:
             continue

@@ -10,6 +10,7 @@ import itertools
 import math
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack
 from time import perf_counter
 from typing import Any
 
@@ -18,8 +19,9 @@ import trio
 
 from multiraft.cli.children import ChildFailed
 from multiraft.cli.deadline import TookTooLong, deadline
+from multiraft.cli.lab.footprint import Footprint, watch_footprint
 from multiraft.cli.lab.hosts import Hosts
-from multiraft.cli.lab.run import Plan, patience_s, start_load, summary
+from multiraft.cli.lab.run import Plan, age_hosts, check_applied, patience_s, start_load, summary
 from multiraft.cli.lab.watch import Processors, quantile_ms
 from multiraft.cli.output import Progress
 from multiraft.counts import count
@@ -86,7 +88,7 @@ async def fit(
 
     Returns:
         `groups` that fit; `reason`, what happens with more, or None if all sizes fit; `steps`, what was
-        measured; `limits` by the name of a figure.
+        measured; `limits` by the name of a figure; with aging, `age` and the `footprint` over time.
     """
     limits = limits_of(plan.hosts)
     if p99_ms is not None:
@@ -95,10 +97,12 @@ async def fit(
     smaller = SMALLER if plan.rate or plan.code else ()
     steps: list[Step] = []
     untried = stopped = None
-    async with plan.open_hosts(data_dir) as hosts:
+    async with AsyncExitStack() as stack:
+        hosts = await stack.enter_async_context(plan.open_hosts(data_dir))
         with deadline(patience_s(0), "the hosts to start"):
             await hosts.start(plan.hosts)
-        ladder = _Ladder(plan, hosts, shown)
+        footprint = await stack.enter_async_context(watch_footprint(hosts))
+        ladder = _Ladder(plan, hosts, footprint, shown)
         try:
             for size in sorted(sizes) or (*smaller, *_doubling()):
                 # The first sizes show little but the memory of the interpreter.
@@ -113,10 +117,12 @@ async def fit(
             if not steps or (isinstance(error, ChildFailed) and not plan.code):
                 raise
             stopped = f"this machine does not get there: {error}"
+        aged = {"age": plan.age, "footprint": footprint.curves()} if plan.age else {}
     groups, reason = knee(steps, limits, untried)
     return {
         "hosts": plan.hosts,
         **({"rate": plan.rate} if plan.rate else {}),
+        **aged,
         "groups": groups,
         "reason": reason or stopped,
         "steps": steps,
@@ -131,9 +137,9 @@ def _doubling() -> Iterator[int]:
 class _Ladder:
     """Hosts that get more groups with every step."""
 
-    def __init__(self, plan: Plan, hosts: Hosts, shown: Progress) -> None:
-        self._plan, self._hosts, self._shown = plan, hosts, shown
-        self._groups = 0
+    def __init__(self, plan: Plan, hosts: Hosts, footprint: Footprint, shown: Progress) -> None:
+        self._plan, self._hosts, self._footprint, self._shown = plan, hosts, footprint, shown
+        self._groups = self._aged = 0
 
     async def climb(self, groups: int, seconds: float) -> Step:
         """Have so many groups in all, and measure them."""
@@ -141,6 +147,9 @@ class _Ladder:
         with deadline(patience, f"{groups:,} groups to be made and have a leader"):
             await self._hosts.make_groups(self._groups + 1, groups, self._shown)
         self._groups = groups
+        plan = attrs.evolve(self._plan, groups=groups)
+        if plan.age:
+            await self._age(plan)
         with deadline(patience, f"{groups:,} groups to settle"):
             say(f"{groups:,} groups: waiting for them to settle")
             await self._hosts.spread_leaders()
@@ -152,22 +161,32 @@ class _Ladder:
         await trio.sleep(seconds)
         others = processors.others_mean()
         idle = await self._hosts.ask("stop")
-        loaded = await self._under_load(attrs.evolve(self._plan, groups=groups)) if self._plan.rate else {}
+        loaded = await self._under_load(plan) if plan.rate else {}
         say(f"{groups:,} groups: killing a host")
         with deadline(patience, f"{groups:,} groups to have a leader after a host was killed"):
             failover_s = await self._lose_one()
         say(f"{groups:,} groups: starting the host again")
         with deadline(patience, f"a host with {groups:,} groups to be back"):
             restart_s = await self._bring_back()
+        if plan.age:
+            await check_applied(plan, self._hosts, self._aged)
         return {
             "groups": groups,
             "rss_mib": round(max(each["rss_bytes"] for each in idle) / 2**20, 1),
+            "log_mib": round(max(each["log_bytes"] for each in idle) / 2**20, 1),
             "cpu_percent": round(max(100 * each["cpu_s"] / each["seconds"] for each in idle), 2),
             "failover_s": failover_s,
             "restart_s": restart_s,
             "others": others,
             **loaded,
         }
+
+    async def _age(self, plan: Plan) -> None:
+        with deadline(patience_s(plan.groups), "the leaders to be spread"):
+            led = await self._hosts.spread_leaders()
+        shown = self._shown.prefixed(f"{plan.groups:,} groups: ")
+        await age_hosts(plan, self._hosts, led, self._footprint, shown)
+        self._aged += plan.age
 
     async def _under_load(self, plan: Plan) -> Step:
         self._shown.say(f"{plan.groups:,} groups: measuring under load for {plan.seconds:g} s")
@@ -192,10 +211,12 @@ class _Ladder:
         return round(perf_counter() - began, 2)
 
     async def _bring_back(self) -> float:
-        """Seconds until it knows a leader of each of its groups again."""
+        """Seconds until it knows a leader of each of its groups again; if aged, until they answer."""
         began = perf_counter()
         await self._hosts.restart_last()
         await self._hosts.children[-1].ask({"do": "leaders"})
+        if self._plan.age:
+            await self._hosts.wait_last_caught_up()
         return round(perf_counter() - began, 2)
 
 
@@ -282,4 +303,5 @@ COLUMNS = {
     "restart_s": "restart s",
     "per_second": "operations/s",
     P99: "p99 ms",
+    "log_mib": "log MiB",
 }

@@ -7,6 +7,7 @@ from html import escape
 from typing import Any
 
 from multiraft.cli.lab.charts import Line, line_chart
+from multiraft.cli.lab.footprint_page import footprint_charts
 from multiraft.cli.lab.words import digits
 from multiraft.counts import count
 
@@ -16,6 +17,8 @@ def fit_words(found: Mapping[str, Any]) -> tuple[str, str]:
     hosts = count(found["hosts"], "host")
     what = f"Measured with {hosts} on this machine, each with a member of every group."
     what += f" The load was {found['rate']:,g} operations/s in all." if "rate" in found else " All were idle."
+    if "age" in found:
+        what += f" Each size was first aged by {count(found['age'], 'write')}."
     if not found["groups"]:
         return (
             f"Not even {count(found['steps'][0]['groups'], 'group')} fit",
@@ -44,6 +47,8 @@ def fit_section(found: Mapping[str, Any], earlier: Sequence[Mapping[str, Any]]) 
         line = (limit["value"], f"limit {limit['value']:,}") if most > limit["value"] / 4 else None
         title = limit["title"] + ("" if line else f" (limit: {limit['value']:,})")
         charts.append(line_chart(title, [*old, curve], x_name="groups", limit=line, mark=mark))
+    if "footprint" in found:
+        charts += footprint_charts(found["footprint"])
     head = "".join(f"<th>{escape(limit['title'])}</th>" for limit in shown.values())
     body = "".join(f"<tr><td>{step['groups']:,}</td>{_cells(step, shown)}</tr>" for step in steps)
     return (

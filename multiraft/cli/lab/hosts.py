@@ -40,8 +40,16 @@ class Hosts:
         self.children[-1] = await self._spawn(len(self.children), listen=self.addresses[-1])
         await self.children[-1].receive()
 
+    async def wait_last_caught_up(self) -> None:
+        """Until each group of the last host has answered a linearizable read there."""
+        await self.children[-1].ask({"do": "applied", "hosts": 1, "part": 0})
+
+    def data_dir(self, number: int) -> str:
+        """Hosts are numbered from 1."""
+        return os.path.join(self._folder, f"host{number}")
+
     async def _spawn(self, number: int, **own: str) -> Child:
-        data_dir = os.path.join(self._folder, f"host{number}")
+        data_dir = self.data_dir(number)
         child = await start_child(f"host {number}", self._module, self._arguments, f"{data_dir}.log")
         try:
             await child.send({**self._first, "data_dir": data_dir, "settings": self._first["settings"] | own})

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any
 
+from multiraft.cli.lab.aging import Write
 from multiraft.cli.lab.bench_host import Worker, counters, main
 from multiraft.cli.lab.loads import Load
 from multiraft.cluster.machine.machines import guarded, machines_of, pack
@@ -86,16 +87,27 @@ def _reported(error: Exception) -> MultiraftError:
 class MachineWorker(Worker):
     _numbers: Iterator[int] | None = None
 
+    async def start(self) -> None:
+        # A restarted host skips the numbers that it may have used before.
+        self._skipped = sum(group.status().last_index for group in self._host.groups.values())
+
     def key_ranges(self, groups: Sequence[int]) -> dict[int, KeyRange]:
         return {each: KeyRange(b"%08d" % each, b"%08d" % (each + 1)) for each in groups}
 
     def make_load(self, groups: Sequence[Group]) -> Load:
+        return super().make_load(self._ranges(groups))
+
+    def aging_writes(self, groups: Sequence[Group]) -> list[Write]:
+        return super().aging_writes(self._ranges(groups))
+
+    def _ranges(self, groups: Sequence[Group]) -> list[Any]:
         first = self._host.group(1)
         # No two hosts use the same number.
-        numbers = self._numbers = self._numbers or itertools.count(first.member_id - 1, len(first.members))
+        hosts = len(first.members)
+        numbers = self._numbers or itertools.count(self._skipped * hosts + first.member_id - 1, hosts)
+        self._numbers = numbers
         proposal = load_callable(sys.argv[2], "--proposal") if sys.argv[2] else None
-        ranges: list[Any] = [_Range(each, numbers, proposal) for each in groups]
-        return super().make_load(ranges)
+        return [_Range(each, numbers, proposal) for each in groups]
 
     async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
         for group in self._host.groups.values():

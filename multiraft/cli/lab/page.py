@@ -12,6 +12,7 @@ from typing import Any
 from multiraft.cli.lab.charts import Band, Line, bar_chart, line_chart
 from multiraft.cli.lab.compare import comparison, counterpart
 from multiraft.cli.lab.fit_page import fit_section, fit_words
+from multiraft.cli.lab.footprint_page import footprint_charts
 from multiraft.cli.lab.tables import table, workload_names, workloads
 from multiraft.cli.lab.words import (
     NAMES,
@@ -188,6 +189,7 @@ def _point(point: Mapping[str, Any], earlier: Sequence[Document], *, alone: bool
     old = [(each["name"], found) for each in earlier if (found := counterpart(point, each, alone=alone))]
     charts = [] if point["result"]["mode"] == "idle" else _load_charts(point, run, old)
     charts += _processor_charts(run, _bands(run))
+    charts += footprint_charts(run["footprint"])
     inner = f'{_faults(run)}<div class="charts">{"".join(charts)}</div>{_runs(point)}'
     if alone:
         return f"<section><h2>Over time</h2>{inner}</section>"

@@ -17,8 +17,10 @@ import trio
 
 from multiraft.cli.children import Child, ChildFailed
 from multiraft.cli.deadline import deadline
+from multiraft.cli.lab.aging import age
 from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.faults import Faults, inflict
+from multiraft.cli.lab.footprint import Footprint, watch_footprint
 from multiraft.cli.lab.hosts import Hosts, open_hosts
 from multiraft.cli.lab.watch import Processors, histogram, load_curves, quantile_ms, step_s
 from multiraft.cli.lab.ycsb import MODE
@@ -54,6 +56,8 @@ class Plan:
     """Of the key-value store, before a workload of YCSB begins."""
     code: tuple[str, ...] = ()
     """`--machines` and `--proposal`, if either is given."""
+    age: int = 0
+    """Writes over all hosts before the measurement."""
 
     def open_hosts(self, data_dir: str | None) -> AbstractAsyncContextManager[Hosts]:
         on_store = self.mode.startswith(MODE) or self.mode in TRANSACTION_MODES
@@ -72,18 +76,26 @@ async def measure(plan: Plan, data_dir: str | None, shown: Progress) -> dict[str
 
     Returns:
         `summary`, what `--json` prints; `load`, `processors` and `events`, what happened over time;
-        `histogram` of latencies; `others`, processors that others took; `counters` by host.
+        `histogram` of latencies; `others`, processors that others took; `counters` by host;
+        `footprint`, memory and log size since the hosts started.
     """
     async with plan.open_hosts(data_dir) as hosts:
-        await _prepare(plan, hosts, shown)
-        return await _window(plan, hosts, shown)
+        with deadline(patience_s(plan.groups), "the hosts to start"):
+            shown.say(f"starting {count(plan.hosts, 'host')}")
+            await hosts.start(plan.hosts)
+        async with watch_footprint(hosts) as footprint:
+            led = await prepare(plan, hosts, shown)
+            if plan.age:
+                led = await age_hosts(plan, hosts, led, footprint, shown)
+            await _warm_up(plan, hosts, led, shown)
+            with footprint.phase("measuring"):
+                found = await _window(plan, hosts, shown)
+        return {**found, "footprint": footprint.curves()}
 
 
-async def _prepare(plan: Plan, hosts: Hosts, shown: Progress) -> None:
+async def prepare(plan: Plan, hosts: Hosts, shown: Progress) -> list[list[int]]:
+    """Give started hosts their groups and records. Returns which groups each leads."""
     patience = patience_s(plan.groups)
-    with deadline(patience, "the hosts to start"):
-        shown.say(f"starting {count(plan.hosts, 'host')}")
-        await hosts.start(plan.hosts)
     with deadline(patience, "every group to be made and have a leader"):
         await hosts.make_groups(1, plan.groups, shown)
     with deadline(patience, "the leaders to be spread"):
@@ -93,8 +105,23 @@ async def _prepare(plan: Plan, hosts: Hosts, shown: Progress) -> None:
         with deadline(START_TIMEOUT_S + plan.records / RECORDS_PER_TIMEOUT_S, "the records to be loaded"):
             shown.say(f"loading {count(plan.records, 'record')}")
             await hosts.ask("fill", records=plan.records, groups=plan.groups)
+    return led
+
+
+async def age_hosts(
+    plan: Plan, hosts: Hosts, led: Sequence[Sequence[int]], footprint: Footprint, shown: Progress
+) -> list[list[int]]:
+    """Make the writes of `--age`. Returns which groups each host leads afterwards."""
+    patience = patience_s(plan.groups)
+    with footprint.phase("aging"):
+        await age(hosts, plan.age, plan.groups, led, patience, shown)
+    with deadline(patience, "the leaders to be spread"):
+        return await hosts.spread_leaders()
+
+
+async def _warm_up(plan: Plan, hosts: Hosts, led: Sequence[Sequence[int]], shown: Progress) -> None:
     if plan.mode == "idle":
-        with deadline(patience, "the groups to settle"):
+        with deadline(patience_s(plan.groups), "the groups to settle"):
             shown.say("waiting for the groups to settle")
             await hosts.wait_settled()
     else:
@@ -124,7 +151,7 @@ async def _window(plan: Plan, hosts: Hosts, shown: Progress) -> dict[str, Any]:
         nursery.cancel_scope.cancel()
     others, curves = processors.others_mean(), processors.curves(start)
     results = await hosts.ask("stop")
-    await _check_applied(hosts)
+    await check_applied(plan, hosts, plan.age)
     if failures := sum(each["failures"] for each in results):
         print(f"multiraft: {failures} operations were not acknowledged and tried again", file=sys.stderr)
     if aborts := sum(each["aborts"] for each in results):
@@ -209,12 +236,15 @@ async def _watch(seconds: float, what: str, children: Sequence[Child], shown: Pr
     await trio.sleep_until(end)
 
 
-async def _check_applied(hosts: Hosts) -> None:
-    """A benchmark of writes that were lost would be worth nothing."""
-    with deadline(START_TIMEOUT_S, "the last writes to be applied"):
-        answers = await hosts.ask("applied")
+async def check_applied(plan: Plan, hosts: Hosts, earlier: int) -> None:
+    """A benchmark of writes that were lost would be worth nothing.
+
+    `earlier` writes were acknowledged before the last load. The parent counts them: a killed host forgets.
+    """
+    with deadline(patience_s(plan.groups), "the last writes to be applied"):
+        answers = await hosts.ask("applied", earlier=earlier)
     applied = sum(answer["applied"] for answer in answers)
-    acknowledged = sum(answer["acknowledged"] for answer in answers)
+    acknowledged = earlier + sum(answer["acknowledged"] for answer in answers)
     if applied < acknowledged:
         raise ChildFailed(f"{count(acknowledged, 'write')} acknowledged, but only {applied:,} applied")
 
@@ -225,7 +255,7 @@ def summary(plan: Plan, results: Sequence[dict[str, Any]]) -> dict[str, Any]:
     operations = sum(each["operations"] for each in results)
     cpu_s = sum(each["cpu_s"] for each in results)
     samples = sorted(sample for each in results for sample in each["latencies_us"])
-    asked = {"rate": plan.rate, "forwarded": plan.forwarded, "records": plan.records}
+    asked = {"rate": plan.rate, "forwarded": plan.forwarded, "records": plan.records, "age": plan.age}
     code = dict(zip(("machines", "proposal"), plan.code, strict=False))
     return {
         "build": BUILD,
@@ -247,5 +277,6 @@ def summary(plan: Plan, results: Sequence[dict[str, Any]]) -> dict[str, Any]:
         "cpu_us_per_operation": round(cpu_s / operations * 1e6, 2) if operations else None,
         "cpu_percent_per_host": [round(100 * each["cpu_s"] / each["seconds"], 1) for each in results],
         "rss_mib_per_host": [round(each["rss_bytes"] / 2**20, 1) for each in results],
+        "log_mib_per_host": [round(each["log_bytes"] / 2**20, 1) for each in results],
         "fdatasync_per_second": round(sum(each["syncs"] / each["seconds"] for each in results), 1),
     }

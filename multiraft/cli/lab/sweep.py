@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import statistics
 from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
 from typing import Any
 
 import attrs
@@ -27,6 +29,7 @@ FIGURES: Mapping[str, Callable[[Mapping[str, Any]], float | None]] = {
     "cpu_us_per_operation": lambda summary: summary["cpu_us_per_operation"],
     "cpu_percent": lambda summary: round(statistics.mean(summary["cpu_percent_per_host"]), 1),
     "rss_mib": lambda summary: round(statistics.mean(summary["rss_mib_per_host"]), 1),
+    "log_mib": lambda summary: round(statistics.mean(summary["log_mib_per_host"]), 1),
     "fdatasync_per_second": lambda summary: summary["fdatasync_per_second"],
 }
 """What is compared between runs; of hosts their mean."""
@@ -53,6 +56,18 @@ class Numbers(click.ParamType[tuple[int, ...]]):
                 self.fail(f"{number} in {value!r} is less than {self._least}", param, ctx)
             numbers.append(number)
         return tuple(dict.fromkeys(numbers))
+
+
+class Writes(click.ParamType[int]):
+    """A whole number that may be large: 10000000, 10_000_000, 10M or 1e7."""
+
+    name = "WRITES"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        text = re.sub("M$", "e6", re.sub("[kK]$", "e3", str(value)))
+        if not re.fullmatch(r"\d+(_\d+)*(\.\d+)?([eE]\d\d?)?", text) or Decimal(text) != int(Decimal(text)):
+            self.fail(f"{value!r} is not a number of writes, such as 50000, 500k or 10M", param, ctx)
+        return int(Decimal(text))
 
 
 class Workloads(click.ParamType[str]):

@@ -68,7 +68,8 @@ class TransactionLoad(Load):
 
     async def check(self, *, is_first: bool) -> dict[str, Any]:
         """Count applied and acknowledged writes, after all hosts have finished."""
-        stored = {key: value async for key, value in self._db.scan()}
+        keys = set(self._keys)  # --age writes others
+        stored = {key: value async for key, value in self._db.scan() if key in keys}
         if self._mode == "put":
             return {"applied": len(self._written & stored.keys()), "acknowledged": len(self._written)}
         total = sum(map(int, stored.values()))

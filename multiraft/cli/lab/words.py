@@ -28,6 +28,7 @@ NAMES: Mapping[str, tuple[str, str, int]] = {
     "cpu_us_per_operation": ("CPU per operation", "µs", -1),
     "cpu_percent": ("CPU per host", "% of a core", -1),
     "rss_mib": ("Memory per host", "MiB", -1),
+    "log_mib": ("Log per host", "MiB", -1),
     "fdatasync_per_second": ("fdatasync", "/s", 0),
 }
 """Of each figure: its name, its unit, and whether more (1) or less (-1) of it is better, or neither."""
@@ -78,6 +79,8 @@ def explained(point: Mapping[str, Any]) -> str:
     """What stands behind the headline."""
     result, spread = point["result"], point["spread"]
     where = f"{count(result['hosts'], 'host')} on one machine, {count(result['groups'], 'group')}"
+    if "age" in result:
+        where += f", aged by {count(result['age'], 'write')}"
     if result["mode"] == "idle":
         return f"{where}, measured after all of them became idle."
     durable = ""

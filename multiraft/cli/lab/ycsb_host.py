@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.cli.lab.aging import Write
 from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.bench_host import Worker, main
 from multiraft.cli.lab.loads import BACKOFF_S, TRANSIENT, Load
@@ -133,6 +134,25 @@ class YcsbLoad(Load):
         await self._store.put(key, self._pool[at : at + self._payload])
 
 
+class AgingKey:
+    """An extra key in a group's range, which `--age` overwrites. Its value begins with a count of that."""
+
+    def __init__(self, store: Database, group: Group, payload: int) -> None:
+        assert group.machine.key_range is not None, "the parent has it filled first"
+        self._store, self._payload = store, payload
+        self._key = group.machine.key_range.start + b"\0age"
+        self._acknowledged = 0
+
+    async def write(self) -> None:
+        head = b"%d " % (self._acknowledged + 1)
+        await self._store.put(self._key, head + os.urandom(max(0, self._payload - len(head))))
+        self._acknowledged += 1
+
+    async def writes(self) -> int:
+        value = await self._store.query(strings.get, self._key)
+        return int(value.partition(b" ")[0]) if isinstance(value, bytes) else 0
+
+
 class YcsbWorker(Worker):
     """A worker with the store on its host."""
 
@@ -174,6 +194,14 @@ class YcsbWorker(Worker):
         assert self._clients is not None, "the parent has it filled first"
         return self._clients
 
+    def aging_writes(self, groups: Sequence[Group]) -> list[Write]:
+        return [AgingKey(self._db, group, self._payload).write for group in groups]
+
+    async def writes_of(self, group: Group) -> object:
+        """Only those of `--age`."""
+        await group.read_barrier()  # a restarted host may not know the range yet
+        return await AgingKey(self._db, group, self._payload).writes()
+
     async def mark(self, request: dict[str, Any]) -> dict[str, Any]:
         if isinstance(self._clients, YcsbLoad):
             self._clients.taken.clear()
@@ -187,6 +215,12 @@ class YcsbWorker(Worker):
         return found if self._clients is None else {**found, "taken": self._clients.taken}
 
     async def applied(self, request: dict[str, Any]) -> dict[str, Any]:
+        found = await self._check_clients(request)
+        if request.get("earlier"):
+            found["applied"] += (await super().applied(request))["applied"]
+        return found
+
+    async def _check_clients(self, request: dict[str, Any]) -> dict[str, Any]:
         """How many records were acknowledged here, and how many of them are there; some thousands at most."""
         if self._clients is None:
             return {"applied": 0, "acknowledged": 0}
