@@ -305,7 +305,7 @@ class Snapshots:
         self._files_wanted.discard(group)
         self._host.tally.slow_apply_s.pop(group.id, None)
         file = group.snapshot_file
-        if file is not None and file.for_budget and group.capture_waiters:
+        if file is not None and group.capture_waiters and _budget_deletes(group, file):
             file = None  # a program's file must outlive the budget's next snapshot
         if file is not None and file.snapshot.index >= capture.index:
             self._take_waiters(group)
@@ -485,6 +485,8 @@ class Snapshots:
             return
         if replaced is not None and group.snapshot_file is replaced:
             group.snapshot_file = None  # the log has the state
+        if replaced is not None and replaced.received:
+            self._transferred.setdefault(group, set()).add(replaced.path)
         if self._host.disk_full or group.machine.snapshot_on_demand or group in self._transferred:
             self._compacted(group)
         else:
@@ -699,7 +701,7 @@ class Snapshots:
                 return
             _count_anew(group)
         elif known is not None and known.snapshot.index >= file.snapshot.index:
-            if known.for_budget:
+            if _budget_deletes(group, known):
                 self._compacted(group)  # a program's file beside it counts as a generation
             return
         if file.snapshot.index < group.raft.first_index - 1:
@@ -756,6 +758,11 @@ class Snapshots:
     def _pruned(self, _: None, error: BaseException | None) -> None:
         if error is not None:
             self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
+
+
+def _budget_deletes(group: Group, file: SnapshotFile) -> bool:
+    """Whether the file goes when the budget has taken a newer snapshot."""
+    return file.for_budget or (file.received and not group.machine.snapshot_on_demand)
 
 
 def _size(chunks: Iterable[bytes] | None) -> int:

@@ -154,6 +154,25 @@ def test_a_program_gets_a_file_that_outlives_the_budgets_snapshots(size, keep):
     assert counts(restarted(host, padded(0))) == [120]
 
 
+@pytest.mark.parametrize("asks", [False, True])
+def test_a_received_file_goes_too_but_not_what_a_program_got_at_its_index(asks):
+    host = BenchHost()
+    group = host.create(1, hosts=3)
+    host.receive_snapshot(group, 50)
+    host.settle()
+    if asks:
+        host.scheduler.want_snapshot(group, asked := Answer())
+        host.settle()
+    host.elect(group)
+    for _ in range(30):
+        host.propose(group, b"x")
+        host.settle()
+        host.acknowledge(group, 2, 3)
+    shrink(host, group)
+    host.settle()
+    assert files_of(host, 1) == ([asked.value] if asks else [])
+
+
 def test_a_state_in_the_log_is_sent_as_the_file_that_would_have_been_written():
     host = BenchHost(machines=lambda _: Counter())
     group = host.create(1, hosts=3)
