@@ -4,7 +4,8 @@ What salvage.py believes is written into one new segment behind all others, whic
 the first one that is needed. Order is everything:
 
 1. Every segment is copied to `backup-<n>/`, each copy synced before it gets its name. States of damaged
-   groups that the log holds are written as snapshot files, from which the groups can be restored.
+   groups that the log holds are written as snapshot files under `salvaged/`, where removing a group does
+   not delete them.
 2. The new segment is written under a temporary name and synced. Until here the log is untouched.
 3. Its final name appears, atomically, and is synced: from now on this is the log, because recovery
    passes over segments below the highest `start`.
@@ -64,12 +65,14 @@ class Repair:
         whole: Groups that are provably complete. They run on.
         damaged: Groups that may have lost something. They are kept, and open stopped.
         backup: Folder with the segments as they were; None: nothing was changed.
+        saved: Folder with a snapshot file of each damaged group whose state the log held; None: of none.
     """
 
     damages: tuple[Damage, ...]
     whole: tuple[int, ...]
     damaged: tuple[DamagedGroup, ...]
     backup: str | None = None
+    saved: str | None = None
 
 
 def repair_log(
@@ -93,7 +96,7 @@ def repair_log(
                 f"{segment_name(found.sequences[-1])} is not a valid segment name: move it away"
             )
         backup = _back_up(files, folder, found.sequences)
-        _save_states(files, os.path.dirname(folder), found)
+        saved = _save_states(files, os.path.dirname(folder), found)
         making = f"{folder}/{segment_name(sequence, NEW_SUFFIX)}"
         with closing(files.open(making, create=True)) as file:
             file.truncate(0)
@@ -103,7 +106,7 @@ def repair_log(
     for old in found.sequences:
         files.remove(f"{folder}/{segment_name(old)}")
     files.sync_folder(folder)
-    return _report(found, backup)
+    return attrs.evolve(_report(found, backup), saved=saved)
 
 
 def _report(found: Salvage, backup: str | None) -> Repair:
@@ -136,12 +139,16 @@ def _back_up(files: Files, folder: str, sequences: list[int]) -> str:
     return target
 
 
-def _save_states(files: Files, data_dir: str, found: Salvage) -> None:
-    if groups := [each.group for each in found.damaged if each.group in found.states]:
-        store = SnapshotFiles(files, data_dir)
-        for group in groups:
-            point, state = found.suffix.shelf.state(group, *found.states[group])
-            store.write(group, state.generation, point, state.chunks)
+def _save_states(files: Files, data_dir: str, found: Salvage) -> str | None:
+    groups = [each.group for each in found.damaged if each.group in found.states]
+    if not groups:
+        return None
+    store = SnapshotFiles(files, f"{data_dir}/salvaged")
+    files.sync_folder(data_dir)
+    for group in groups:
+        point, state = found.suffix.shelf.state(group, *found.states[group])
+        store.write(group, state.generation, point, state.chunks)
+    return f"{data_dir}/salvaged/snapshots"
 
 
 def _is_part(files: Files, folder: str, target: str, sequences: list[int]) -> bool:

@@ -166,6 +166,8 @@ def _print_repair(data_dir: str, done: Repair) -> None:
         print("nothing was changed; run it again with --yes to repair the log")
     else:
         print(f"repaired; the original log is in {done.backup}")
+        if done.saved is not None:
+            print(f"snapshots that it held of damaged groups are in {done.saved}")
         print("damaged groups stay stopped: remove each from this host, then rejoin under a new member id")
 
 

@@ -35,6 +35,8 @@ SNAPSHOT_WEIGHT: Final = 4096
 """The cost of the smallest snapshot. Lighter logs are cheaper to copy, which the log's collector does."""
 REWRITE_TIMES: Final = 2
 """A snapshot may write this multiple of the weight that it frees."""
+MEMBER_TIMES: Final = 2
+"""Beyond this multiple of the budget, the log is not kept for a member that a snapshot serves as well."""
 FULL_DISK_BYTES: Final = 1 << 20
 """On a full disk, so much log is worth any snapshot that fits."""
 
@@ -43,7 +45,8 @@ LOGGED_PART: Final = 0.125
 """States up to that size are written into the log, as long as all together stay within this part of it."""
 CAPTURED_BYTES: Final = 32 << 20
 CAPTURE_S: Final = 0.025
-"""The snapshots under way may hold so much memory, and take so long to capture: that stalls the host."""
+"""The snapshots under way may hold so much memory, and take so long in threads that others need too. Twice
+as long while the log is over its budget."""
 
 OWN_INTERVAL: Final = "its snapshot interval is set"
 OWN_TAIL: Final = "its snapshot_keep_entries is set"
@@ -55,6 +58,7 @@ MEMBER: Final = "a member is catching up"
 READER: Final = "its entries are being read"
 STOPPED: Final = "it is stopped"
 BUSY: Final = "its snapshot is waiting or being written"
+BEHIND: Final = "the host's snapshots take too long to keep up with the writes"
 
 
 @attrs.frozen
@@ -129,6 +133,15 @@ def _why_too_large(facts: GroupLogFacts, free_bytes: int | None) -> str | None:
     return LARGE_STATE if facts.weight < min(FULL_DISK_BYTES, 2 * facts.state_bytes) else None
 
 
+def waits_for_member(*, lacks: int, state_bytes: int, weight: int, budget: int) -> bool:
+    """Whether a log of `weight` is kept for a connected member that `lacks` so much of one group's.
+
+    A member may be slower than the writes for ever. But one that lacks less than the state would gain
+    nothing from another snapshot, and might never catch up.
+    """
+    return weight <= MEMBER_TIMES * budget or lacks <= max(SNAPSHOT_WEIGHT, REWRITE_TIMES * state_bytes)
+
+
 def logged_bytes_max(budget: int, groups: int) -> int:
     """The largest state that rides in the log. The smallest always do: a file would take more room."""
     return max(256, min(LOGGED_BYTES_MAX, int(LOGGED_PART * budget) // groups))
@@ -137,7 +150,7 @@ def logged_bytes_max(budget: int, groups: int) -> int:
 class Costs:
     """Says how many snapshots may be under way at once: hundreds of small ones, or two large ones.
 
-    Each takes a share of a window of 1. Its cost shows only when it is captured, so the share is a guess,
+    Each takes a share of a window of 1. Its cost shows only when it is taken, so the share is a guess,
     from the group's last state and from the host's recent snapshots.
     """
 
@@ -146,10 +159,14 @@ class Costs:
     """Some twenty cheap snapshots make up for a costly one."""
 
     def __init__(self) -> None:
+        self.hurries = False
+        """The log is over its budget."""
         self._recent = self.SHARE_MAX
 
-    def note(self, state_bytes: int, capture_s: float) -> None:
-        share = max(state_bytes / CAPTURED_BYTES, capture_s / CAPTURE_S, self.DECAY * self._recent)
+    def note(self, state_bytes: int, seconds: float) -> None:
+        """A snapshot took so long in its machine's `sync` and `snapshot`, and in making its chunks."""
+        window_s = 2 * CAPTURE_S if self.hurries else CAPTURE_S
+        share = max(state_bytes / CAPTURED_BYTES, seconds / window_s, self.DECAY * self._recent)
         self._recent = min(self.SHARE_MAX, share)
 
     def share(self, state_bytes: int) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from heapq import nlargest
+from itertools import islice
 from typing import Final
 
 from multiraft.counts import count
@@ -30,7 +31,7 @@ class LogShrinker:
         """The groups that this round has yet to visit."""
         self._holders: dict[GroupId, tuple[int, str]] = {}
         """Groups that kept old entries at their last visit: the weight of their logs, and the reason."""
-        self._is_over = False
+        self._usage = store.usage()
         self._shares: dict[Group, float] = {}
         """Snapshots under way, and their shares of the window (`budget.Costs`)."""
         self._room = 1.0
@@ -39,13 +40,14 @@ class LogShrinker:
     def tick(self) -> None:
         host, snapshots, usage = self._host, self._snapshots, self._store.usage()
         limit, groups = 0 if host.disk_full else usage.budget, len(host.groups)
-        self._is_over = usage.weight > usage.budget
+        self._usage = usage
         due = self.pace.due(weight=usage.weight, written=usage.written, budget=limit, groups=groups)
         self._shares = {each: share for each, share in self._shares.items() if each in snapshots.for_budget}
         if not due:
             return
         self._room = 1 - sum(self._shares.values())
         snapshots.logged_bytes_max = budget.logged_bytes_max(usage.budget, groups)
+        snapshots.costs.hurries = usage.weight > usage.budget
         horizon = self._store.place_before(int(budget.KEPT_PART * limit))
         visits, fruitful = 0, False
         while visits < due and not self._waits_for_snapshots():
@@ -56,6 +58,15 @@ class LogShrinker:
                 fruitful |= self.visit(group, horizon)
             visits += 1
         self.pace.visited(count=visits, fruitful=fruitful, horizon=horizon, groups=groups)
+        if visits < due and snapshots.costs.hurries:
+            self._name_next(horizon)
+
+    def _name_next(self, horizon: int) -> None:
+        """The round waits for snapshots. The groups that come next have had their old entries longest."""
+        for id_ in islice(self._round or self._host.groups, budget.VISITS_MAX):
+            group = self._host.groups.get(id_)
+            if id_ not in self._holders and group is not None and group.log.last_before(horizon):
+                self._holders[id_] = group.log.weight_after(0), budget.BEHIND
 
     def _waits_for_snapshots(self) -> bool:
         """Not for stuck ones: the round goes on, so that the collector does."""
@@ -101,22 +112,34 @@ class LogShrinker:
         elif self._room <= 0 or self._snapshots.is_held(group):
             obstacle = budget.BUSY
         file = group.snapshot_file
+        state_bytes = group.log.state_bytes if file is None else file.file_bytes
         return GroupLogFacts(
             base=base,
             old=old,
             applied=group.applied,
             covered=base if is_unsynced else group.snapshot_index - tail,
             own_tail=tail,
-            member_needs=min(held(group, group.applied), default=old),
+            member_needs=self._member_needs(group, old, state_bytes),
             reader_needs=old if is_full or group.tail is None else group.tail.read_after(default=old),
             weight=group.log.weight_after(base if durable else group.snapshot_index),
-            state_bytes=0 if durable else group.log.state_bytes if file is None else file.file_bytes,
+            state_bytes=0 if durable else state_bytes,
             obstacle=obstacle,
         )
 
+    def _member_needs(self, group: Group, old: int, state_bytes: int) -> int:
+        needed, usage = min(held(group, group.applied), default=old), self._usage
+        if needed < old and budget.waits_for_member(
+            lacks=group.log.weight_after(needed),
+            state_bytes=state_bytes,
+            weight=usage.weight,
+            budget=usage.budget,
+        ):
+            return needed
+        return old
+
     def holding(self) -> tuple[GroupId, ...]:
         """The groups that keep the log above its budget, the heaviest few."""
-        if not self._is_over:
+        if self._usage.weight <= self._usage.budget:
             return ()
         return tuple(nlargest(NAMED_MAX, self._holders, key=self._holders.__getitem__))
 
@@ -127,5 +150,5 @@ class LogShrinker:
         groups = count(len(self._holders), "group")
         return [
             f"the log of {self._host.config.data_dir} is over its budget (max_log_bytes), with old entries "
-            f"of {groups}. The largest: {'; '.join(named)}"
+            f"of at least {groups}. The largest: {'; '.join(named)}"
         ]

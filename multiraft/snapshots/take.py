@@ -41,7 +41,7 @@ from multiraft.groups.contract import applied_of, inner, misgiving, restore
 from multiraft.groups.group import Group
 from multiraft.groups.guard import WRITING, failure_in
 from multiraft.groups.host_state import HostState
-from multiraft.groups.machine_pool import Done
+from multiraft.groups.machine_pool import Call, Done
 from multiraft.groups.proposals import Waiter
 from multiraft.groups.tally import SLOW_ENTRY_S
 from multiraft.interfaces import CapturedState, LoggedState, SnapshotFile, SnapshotStore, StateMachine
@@ -295,12 +295,11 @@ class Snapshots:
         if work.is_reserve:
             self._reserves[group] = work, self._host.ticks
             return
-        if group in self.for_budget:
-            self.costs.note(0 if group.machine.snapshot_on_demand else _size(work.chunks), work.capture_s)
         if group.machine.snapshot_on_demand and group not in self._files_wanted:
             # Now: what is applied meanwhile need not become durable.
             if (stands := self._applied_index(group)) is not None:
-                self._sync(group, partial(self._synced, group, capture, stands, group.bytes_since_snapshot))
+                synced = partial(self._synced, group, capture, stands, group.bytes_since_snapshot)
+                self._sync(group, synced, work.capture_s)
             return
         self._files_wanted.discard(group)
         self._host.tally.slow_apply_s.pop(group.id, None)
@@ -327,10 +326,11 @@ class Snapshots:
         if group.failed is not None:
             self._written(group, None, _Unwanted())
         elif isinstance(chunks, list) and _size(chunks) <= BATCHED_BYTES_MAX:
+            self.costs.note(_size(chunks), work.capture_s)
             self._have_state(group, state, None)
         else:
-            job = partial(self._host.guard.watch, group.id, WRITING, self._read_or_write, group, state)
-            done = partial(self._have_state, group)
+            read = partial(self._host.guard.watch, group.id, WRITING, self._read_or_write, group, state)
+            job, done = self._costed(group, read, partial(self._have_state, group), work.capture_s)
             self._access.read_state(group, job, done, lazy=not isinstance(chunks, list))
 
     def _read_or_write(self, group: Group, state: CapturedState) -> CapturedState | SnapshotFile:
@@ -351,7 +351,6 @@ class Snapshots:
         if not isinstance(state, CapturedState):
             if isinstance(error, OSError) and error.errno in NO_ROOM:
                 error = _NoRoom(group, error)
-            self.costs.note(0 if state is None else state.file_bytes, 0)
             self._written(group, state, error)
         elif group.failed is not None:
             self._written(group, None, _Unwanted())
@@ -373,12 +372,35 @@ class Snapshots:
             self._cut(group, point, point.index, self.for_budget[group], then, logged)
         self._done(group)
 
-    def _sync(self, group: Group, done: Done) -> None:
+    def _costed(self, group: Group, job: Call, done: Done, capture_s: float) -> tuple[Call, Done]:
+        """The same job and callback. For the budget, they note the time in the worker, without its queue."""
+        if group not in self.for_budget:
+            return job, done
+        clock, took_s = self._host.clock, 0.0
+
+        def timed() -> object:
+            nonlocal took_s
+            began = clock.now()
+            result = job()
+            took_s = clock.now() - began
+            return result
+
+        def noted(result: object, error: BaseException | None) -> None:
+            size = result.file_bytes if isinstance(result, SnapshotFile) else 0
+            self.costs.note(
+                _size(result.chunks) if isinstance(result, CapturedState) else size, capture_s + took_s
+            )
+            done(result, error)
+
+        return timed, noted
+
+    def _sync(self, group: Group, done: Done, capture_s: float = 0.0) -> None:
         """Call `sync`, unless `Work.take_state` has."""
         machine = group.machine
+        job, done = self._costed(group, partial(self._access.sync, group.id, machine), done, capture_s)
         if self._is_unsynced(group):
             run = self._access.run_apart if machine.blocking else self._access.run_beside
-            run(group.id, machine, partial(self._access.sync, group.id, machine), done)
+            run(group.id, machine, job, done)
         else:
             self._host.call_soon(partial(done, None, None))
 
@@ -736,16 +758,15 @@ class Snapshots:
     ) -> None:
         """Drop entries that nobody here needs, and call `then` when that is durable.
 
-        The machine has all up to `stands`. `point` is durable, or comes with its `state`. The default tail
-        keeps no entry up to `old`.
+        The machine has all up to `stands`. `point` is durable, or comes with its `state`. The budget drops
+        the entries up to `old`, unless they belong to a tail that the program has set.
         """
         # A tail stays for followers that are a little behind: entries are cheaper than a snapshot.
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
         index = _tail_start(group, point.index, kept)
-        if own_tail(group) is None:
-            index = max(index, min(old, point.index))
-        index = min([index, stands, *held(group, point.index)])
-        index = max(index, group.raft.first_index - 1)
+        old = min(old, point.index if own_tail(group) is None else index)
+        index = max(old, min([index, *held(group, point.index)]))
+        index = max(min(index, stands), group.raft.first_index - 1)
         self._cutting[group] += 1
         self._log.compact(group, point, index, partial(self._is_cut, group, then), state)
 

@@ -4,6 +4,7 @@ import pytest
 
 from multiraft import StateMachine
 from multiraft.groups.tail import Tail
+from multiraft.messages import MessageType
 from multiraft.snapshots import budget
 from multiraft.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.storage.index import STRIDE
@@ -163,6 +164,32 @@ def test_a_tail_that_is_set_is_all_that_stays_of_old_entries():
         assert group.snapshot_index - group.raft.first_index + 1 == 30
 
 
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_slow_syncs_and_iterators_fill_no_queue_and_status_says_that_they_lag(is_durable):
+    class Slow(Durable if is_durable else Counter):
+        def sync(self):
+            host.time += 0.02 * is_durable
+
+        def snapshot(self):
+            def chunks():
+                host.time += 0.02
+                yield b"0"
+
+            return chunks()
+
+    host = opened(Slow)
+    warnings = set()
+    for _ in range(30):
+        for group in host.scheduler.groups.values():
+            host.propose(group, bytes(20_000))
+        host.settle()
+        host.tick()
+        assert len(host.snapshot_executor.jobs) <= 3, "other jobs of that thread wait behind them"
+        warnings.update(host.scheduler.shrinker.warnings())
+    assert any(budget.BEHIND in each for each in warnings)
+    assert all(each.raft.first_index > 2 for each in host.scheduler.groups.values())
+
+
 def test_a_failed_sync_stops_its_group_whoever_wanted_it():
     class Failing(Durable):
         def sync(self):
@@ -204,6 +231,34 @@ async def test_a_reader_that_keeps_up_is_not_overtaken():
     wait(host, 120)
     write(host, 60, size=2000)
     assert read.raft.first_index > after + 1, "one that has stopped is"
+
+
+@pytest.mark.parametrize("state_bytes", [0, 8 * BUDGET])
+def test_a_member_that_never_catches_up_holds_twice_the_budget_or_twice_the_state(state_bytes):
+    class Padded(Counter):
+        def snapshot(self):
+            return [bytes(state_bytes)]
+
+    host = BenchHost(machines=lambda _: Padded(), max_log_bytes=BUDGET, segment_bytes=1 << 18)
+    group = host.create(1, hosts=3)
+    host.elect(group)
+    host.acknowledge(group, 2)
+    host.scheduler.want_snapshot(group, None)
+    host.settle()
+    assert host.scheduler.shrinker.visit(group, horizon=1 << 62)
+    host.settle()
+    host.hear(group, 3, MessageType.HEARTBEAT_RESP, term=group.raft.term)
+    host.settle()
+    ((_, offer, _, _),) = host.wires.transfers  # it never ends
+    kept = []
+    for _ in range(40):
+        host.propose(group, bytes(BUDGET // 10))
+        host.settle()
+        host.acknowledge(group, 2)
+        wait(host, 1)
+        kept.append(group.raft.first_index <= offer.snapshot.index + 1)
+    assert all(kept[:15])
+    assert kept[-1] == bool(state_bytes)
 
 
 def facts(**changes):

@@ -81,7 +81,8 @@ def test_a_repair_keeps_the_state_of_a_whole_group_and_saves_that_of_a_damaged_o
     store = reopen(files, recovery=RecoveryMode.SALVAGE)
     assert store.repaired.whole == (2,)
     assert state_of(store, files, 2) == (1, STATE)
-    snapshots = SnapshotFiles(files, DATA)
+    assert store.repaired.saved == f"{DATA}/salvaged/snapshots"
+    snapshots = SnapshotFiles(files, f"{DATA}/salvaged")
     assert snapshots.groups() == [1]
     (file,) = snapshots.files(1)
     assert (file.snapshot.index, LoggedState(file.generation, [*snapshots.read(file)])) == (2, STATE)
