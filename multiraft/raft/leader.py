@@ -263,6 +263,8 @@ def on_append_response(state: State, message: Message) -> None:
         _recover_from_snapshot(state, member, progress)
     log = state.log
     committed = log.committed
+    if index >= committed:
+        progress.needed_snapshot = False
     if index > committed and advance_commit(state):
         if committed < state.term_start:
             release_postponed(state)

@@ -46,6 +46,7 @@ class Progress:
             Negative: the next answer is to say what became of the appends.
         heard_tick: The leader's tick at its last answer to a heartbeat.
         pending_snapshot: In SNAPSHOT: the index of the snapshot that was sent.
+        needed_snapshot: It was sent a snapshot, and has not reached the commit index since.
         flow_paused: PROBE: an append is under way; REPLICATE: the window is full. A heartbeat's
             answer lifts it for one append.
         recent_active: It answered since the last check for a quorum (thesis §6.2).
@@ -66,6 +67,7 @@ class Progress:
         "inflights",
         "is_learner",
         "match",
+        "needed_snapshot",
         "next",
         "pending_snapshot",
         "recent_active",
@@ -90,6 +92,7 @@ class Progress:
         self.appended = self.answered = False
         self.silent_beats = 0
         self.pending_snapshot = 0
+        self.needed_snapshot = False
         self.flow_paused = False
         self.recent_active = recent_active
         self.is_learner = is_learner
@@ -136,6 +139,7 @@ class Progress:
     def become_snapshot(self, index: Index) -> None:
         """A snapshot at `index` is on its way."""
         self._enter(SNAPSHOT)
+        self.needed_snapshot = True
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index

@@ -127,7 +127,7 @@ class LogShrinker:
         )
 
     def _member_needs(self, group: Group, old: int, state_bytes: int) -> int:
-        needed, usage = min(held(group, group.applied), default=old), self._usage
+        needed, usage = min(held(group, group.applied, for_budget=True), default=old), self._usage
         if needed < old and budget.waits_for_member(
             lacks=group.log.weight_after(needed),
             state_bytes=state_bytes,

@@ -82,9 +82,9 @@ _DEFAULTS = attrs.fields(HostConfig)
 
 TAIL_BYTES = 16 << 20
 HELD_INTERVALS = 20
-"""A leader keeps the entries that a connected member lacks, also those behind a snapshot that it is being
-sent. Otherwise it would need the next one as soon as it has this, and might never catch up. Nor would a
-snapshot tell it what became of its own proposals. At most so many times what may be applied between two
+"""A leader keeps the entries behind a snapshot that it has sent, until the member has caught up.
+Otherwise that would need the next one as soon as it has this, and might never catch up. Nor would a
+snapshot tell a member what became of its own proposals. At most so many times what may be applied between two
 snapshots."""
 
 
@@ -846,8 +846,12 @@ def has_own_interval(group: Group) -> bool:
     )
 
 
-def held(group: Group, point: Index) -> Iterator[Index]:
-    """Entries above these are needed though there is a snapshot at `point`, as far as is known here."""
+def held(group: Group, point: Index, *, for_budget: bool = False) -> Iterator[Index]:
+    """Entries above these are needed though there is a snapshot at `point`, as far as is known here.
+
+    A member that lacks more than the group's tail can be sent one snapshot, but should need no second. The
+    budget shortens the tail, so it waits for every member that answers.
+    """
     if group.raft.role is not RaftRole.LEADER:
         return
     base = group.raft.first_index - 1
@@ -865,7 +869,7 @@ def held(group: Group, point: Index) -> Iterator[Index]:
         if needed >= group.proposals.last_of(member):
             if needed < base and progress.state is ProgressState.PROBE:
                 needed = progress.next - 1  # as behind a snapshot that it is restoring
-            if not (route.is_heard and base <= needed < point):
+            if not (route.is_heard and base <= needed < point and (for_budget or progress.needed_snapshot)):
                 continue
             if group.log.bytes_after(needed) > intervals * group.snapshot_interval_bytes:
                 continue

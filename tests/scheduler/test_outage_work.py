@@ -74,8 +74,7 @@ class Outage(WorkCluster):
         for group in GROUPS:
             self.hosts[0].scheduler.want_snapshot(self.led(group), Answers())
         self.tick(5)
-        is_heard = self.led(1).routes[self.size].is_heard  # then its entries are kept
-        assert (self.led(1).raft.first_index > self.followers()[0].match + 1) != is_heard
+        assert self.led(1).raft.first_index > self.followers()[0].match + 1
 
 
 @pytest.mark.plain

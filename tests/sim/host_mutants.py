@@ -80,7 +80,12 @@ FOCUS |= {
         "snapshot_keep_entries": 0,
     },
     "received_files_are_deleted_with_the_old_ones": {
-        "faults": ("partition", "busy_worker", "slow_disk"),
+        "faults": ("partition", "busy_worker", "slow_disk", "break", "kill"),
+        "hosts": 3,
+        "durable": "memory",
+        "restless": False,
+        "change_every_s": 0.0,
+        "merge_every_s": 0.0,
         "fault_every_s": 0.3,
         "operation_every_s": 0.01,
         "reads_percent": 10,

@@ -70,8 +70,6 @@ def a_change_that_waits_for_a_worker_does_not_undo_a_snapshot() -> None:
     for other in others:
         stage.part(c, other)
     stage.change(a, Step(Verb.PROMOTE, stage.group(b).member_id))
-    # Until then the leader keeps C's entries.
-    stage.until(lambda: not stage.group(a).routes[stage.group(c).member_id].is_heard)
     for _ in range(10):
         stage.write(a)
     stage.until(lambda: stage.group(a).raft.first_index > demoted + 1)

@@ -90,9 +90,8 @@ async def follower_needs_a_snapshot(stage):
     await follower.server.get(A)
     stage.network.block([(leader, follower)])
     await leader.server.put(A, b"new")
+    leader.scheduler.want_snapshot(group_of_a(leader), None)
     await trio.sleep(3.1)  # the stream breaks, and with it the append
-    leader.scheduler.want_snapshot(group_of_a(leader), None)  # earlier, it would keep the follower's entries
-    await trio.sleep(0.1)
     stage.network.unblock_all()
     await trio.sleep(2)
     expect("the follower's value", await follower.server.get(A, stale=True), b"new")

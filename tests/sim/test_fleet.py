@@ -49,7 +49,7 @@ def test_hosts_restart_on_swapped_and_reused_addresses(seed):
 @pytest.mark.slow
 def test_groups_unite_while_they_are_moved_and_hosts_die() -> None:
     """Not in each run: where hosts come and go all the time, some may never all be there."""
-    for seed in range(3, 6):
+    for seed in range(3, 10):
         plan = draw_fleet_plan(seed)
         fleet = Fleet(attrs.evolve(plan, groups=max(2, plan.groups), unite_every_s=1.0, divide_every_s=0.0))
         run_fleet(fleet)

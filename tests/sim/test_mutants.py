@@ -24,7 +24,7 @@ SEEDS_MAX = 100
 CAUGHT_BY = {
     "starts_are_counted_in_memory": 6,
     "log_is_not_synced": 8,
-    "received_files_are_deleted_with_the_old_ones": 3,
+    "received_files_are_deleted_with_the_old_ones": 48,
     "received_snapshot_is_not_recorded": 21,
     "commits_are_counted_by_the_members_before": 4,
     "leads_before_its_own_vote_is_durable": 18,

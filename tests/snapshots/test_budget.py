@@ -10,6 +10,7 @@ from multiraft.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.storage.index import STRIDE
 from tests.host.machines import Counter
 from tests.scheduler.bench_host import Answer, BenchHost
+from tests.sim.stage import Stage
 
 pytestmark = pytest.mark.slow
 
@@ -259,6 +260,18 @@ def test_a_member_that_never_catches_up_holds_twice_the_budget_or_twice_the_stat
         kept.append(group.raft.first_index <= offer.snapshot.index + 1)
     assert all(kept[:15])
     assert kept[-1] == bool(state_bytes)
+
+
+def test_the_budget_does_not_overtake_a_connected_member():
+    stage = Stage(snapshot_keep_entries=1000, max_inflight_messages=2)
+    leader, late, _ = stage.cast()
+    stage.hold((leader, late))
+    for _ in range(50):
+        stage.write(leader)
+    group = stage.group(leader)
+    assert leader.scheduler.shrinker.visit(group, horizon=1 << 62)
+    stage.until(lambda: group.raft.first_index > 2)
+    assert group.raft.first_index == stage.group(late).raft.last_index + 1
 
 
 def facts(**changes):

@@ -310,13 +310,20 @@ def test_a_transfer_writes_one_file_and_leaves_only_those_that_were_asked_for() 
     assert [each.path for each in store.files(7)] == [asked.value.path]
 
 
-def test_the_log_is_kept_for_a_connected_member_that_lags():
+def test_the_log_is_kept_for_a_member_that_lags_behind_its_snapshot():
     stage = Stage(snapshot_interval_entries=10, snapshot_keep_entries=0, max_inflight_messages=2)
     leader, late, _ = stage.cast()
+    late.stop(power_lost=False)
+    for _ in range(35):
+        stage.write(leader)
+    late.restart()
+    progress = stage.group(leader).raft.progress[stage.group(late).member_id]
+    stage.until(lambda: progress.match > 25)
+    assert progress.match < stage.group(leader).raft.committed
     stage.hold((leader, late))
     for _ in range(50):
         stage.write(leader)
-    assert stage.group(leader).snapshot_index > 40
+    assert stage.group(leader).snapshot_index > 70
     assert stage.group(leader).raft.first_index <= stage.group(late).raft.last_index + 1
     for _ in range(10 * HELD_INTERVALS):
         stage.write(leader)
