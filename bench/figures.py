@@ -37,7 +37,7 @@ QUESTIONS = tuple(QUICK)
 
 
 def commands(question: str, quick: bool, groups_max: int) -> list[list[str]]:
-    runs = "1" if quick or question == "aging" else "3"
+    runs = "1" if quick else "3"
     script = [sys.executable, str(HERE / f"bench_{question}.py"), "--record", "--runs", runs]
     made = [*script, *QUICK[question]] if quick else [*script]
     if question == "idle":
