@@ -295,7 +295,12 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, source: Source, as_js
         if status == DONE and answer and first_lacking(saved := complete_groups(folder)) is not None:
             if missing := {*answer["groups"]} - saved.keys():
                 click.echo(f"the backup lacks {count(len(missing), 'group')} of other hosts", err=True)
-            if reason or missing:
+            have = [head.key_range or () for _, head in saved_heads(saved).values()]
+            if unlisted := [
+                key for key in answer.get("unlisted", ()) if not any(key in each for each in have)
+            ]:
+                click.echo(f"the backup lacks the keys from {unlisted[0]!r} on, of other hosts", err=True)
+            if reason or missing or unlisted:
                 return INCOMPLETE
         return status
 

@@ -16,6 +16,7 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
 from multiraft.cluster.machine.standing import is_member, key_range
+from multiraft.cluster.model.table import Table
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import NoLeader, NoSuchRange, SnapshotUnavailable
 from multiraft.failover import identity
@@ -44,7 +45,18 @@ async def label_for_groups(router: Router) -> dict[str, Any]:
             await router.confirm_table("The backup may lack ranges that this host does not know of")
         except NoLeader as error:
             unconfirmed = str(error)
-    return {"label": _label(router), "groups": [*router.table.groups], "unconfirmed": unconfirmed}
+    return {
+        "label": _label(router),
+        "groups": [*router.table.groups],
+        "unconfirmed": unconfirmed,
+        "unlisted": _unlisted(router.table),
+    }
+
+
+def _unlisted(table: Table) -> list[bytes]:
+    """The first keys of ranges that were split off, and that the table does not have yet."""
+    spans = [*(row.key_range for row in table.groups.values()), *table.allocation.vacant]
+    return sorted({each.end for each in spans if each.end is not None} - {each.start for each in spans})
 
 
 class Exports:

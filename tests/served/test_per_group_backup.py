@@ -1,9 +1,13 @@
 """`multiraft backup --per-group` in a cluster where some keys have no range."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from multiraft import KeyRange
 from multiraft.cli import backup
 from multiraft.cli.main import run
+from multiraft.cluster import exports
 from tests.served.test_backup import opened
 
 pytestmark = pytest.mark.slow
@@ -26,3 +30,18 @@ def test_it_fails_after_a_split_that_the_routing_table_lacks(tmp_path, monkeypat
         monkeypatch.setattr(backup, "_ranges", split_unreported)
         assert run(["backup", str(tmp_path / "during"), *arguments]) == 1
     assert r"lacks the keys from b'\xff' on" in capsys.readouterr().err
+
+
+def test_it_is_incomplete_while_another_host_has_a_range_that_the_table_lacks(tmp_path, monkeypatch, capsys):
+    def with_an_unreported_split(table):
+        vacant = [KeyRange(b"", b"a"), KeyRange(b"c", None)]  # and nothing is known from b to c
+        return unlisted(SimpleNamespace(groups=table.groups, allocation=SimpleNamespace(vacant=vacant)))
+
+    unlisted = exports._unlisted
+    monkeypatch.setattr(exports, "_unlisted", with_an_unreported_split)
+    with opened(tmp_path / "a", ranges="explicit") as cluster:
+        cluster.create_range(b"a", b"b")
+        assert (
+            run(["backup", str(tmp_path / "saved"), "--per-group", "--host", cluster.host.http_address]) == 3
+        )
+    assert "lacks the keys from b'b' on" in capsys.readouterr().err
