@@ -5,15 +5,13 @@ Where it does not, it ends the host later, under load, and mostly without a word
 
 from __future__ import annotations
 
-import os
 import resource
-from pathlib import Path
 from typing import Final
 
-from multiraft.cli.cpus import cgroup_limits
 from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
 from multiraft.errors import MultiraftError
 from multiraft.logs import get_logger
+from multiraft.runtime.cgroups import memory_bytes
 
 FILES_MIN: Final = 128
 """Files of the log and the store, and a few connections."""
@@ -56,18 +54,3 @@ def check_limits(data_dir: str) -> None:
             data_dir=data_dir,
             file_system=kind,
         )
-
-
-def memory_bytes(root: str = "/") -> int:
-    """What the machine has, or less where control groups allow less (cgroups(7)).
-
-    Args:
-        root: The folder with `proc` and `sys`.
-    """
-    found = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    try:
-        groups = Path(root, "proc/self/cgroup").read_text(encoding="utf-8")
-    except OSError:
-        return found
-    limits = cgroup_limits(groups, Path(root, "sys/fs/cgroup"), "memory", ["memory.limit_in_bytes"])
-    return min([found, *(limit for (limit,) in limits)])
