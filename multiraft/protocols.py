@@ -7,7 +7,7 @@ would stop at the entry, or not answer. See `Replica.older_host`.
 from typing import Final
 
 PROTOCOL_OLDEST: Final = 1
-PROTOCOL_NEWEST: Final = 12
+PROTOCOL_NEWEST: Final = 13
 """The versions that this release speaks."""
 
 SPLITS_PROTOCOL: Final = 2
@@ -36,3 +36,4 @@ RELAY_PROTOCOL: Final = 10  # learners of the directory group reach each other t
 EXPORTS_PROTOCOL: Final = 10  # exporting a snapshot from another host
 PARENTS_PROTOCOL: Final = 11  # `Table.check_parents`
 APPLY_LAG_PROTOCOL: Final = 12  # slow state machines in a `Reading`
+MOMENTS_PROTOCOL: Final = 13  # proposals with a time and a seed

@@ -59,9 +59,15 @@ def test_sql_per_tenant(tmp_path):
         .replace(":7001", f":{listen}")
         .replace(":8001", f":{http}")
     )
-    machine, client = PROGRAM.findall(page)
+    tenant, restore, machine, client = PROGRAM.findall(page)
+    tenants, backup, shop = re.findall(r"^multiraft .*", page, re.MULTILINE)
+    with running(tenants):
+        for _ in range(2):
+            assert python("-c", tenant) == re.findall(r"  # (.*)", tenant)
+        python("-m", *backup.split())
+        assert python("-c", restore) == re.findall(r"  # (.*)", restore)
     (tmp_path / "shop.py").write_text(machine)
-    with running(re.search(r"^multiraft serve .*", page, re.MULTILINE)[0]):
+    with running(shop):
         for _ in range(2):
             assert python("-c", client) == re.findall(r"  # (.*)", client)
 

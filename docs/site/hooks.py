@@ -56,7 +56,7 @@ REFERENCE = {
     "Hosts": "open_host Host load_config log_to_stderr",
     "Groups": "Group Member Role SnapshotInfo",
     "State machines": "StateMachine Entry KeyRange to_chunks from_chunks testing.check_machine",
-    "SQL per tenant": "sqlite.SqliteMachine",
+    "SQL per tenant": "sqlite.Tenant sqlite.Result sqlite.Tenants sqlite.SqliteMachine",
     "Configuration": "HostConfig TlsConfig ReadMode RecoveryMode",
     "Clusters": (
         "cluster.open_cluster cluster.ClusterConfig cluster.Cluster cluster.connect_cluster "

@@ -104,3 +104,5 @@ class ClusterMembers(Proxy):
     entries = Iterated(Cluster.entries)
     scan = Iterated(Cluster.scan)
     leader_of = Plain(Cluster.leader_of)
+    _open_export = Awaited(Cluster._open_export)
+    _read_export = Awaited(Cluster._read_export)

@@ -27,6 +27,8 @@ class ClusterClientMembers(Proxy):
     entries = Iterated(ClusterClient.entries)
     scan = Iterated(ClusterClient.scan)
     leader_of = Plain(ClusterClient.leader_of)
+    _open_export = Awaited(ClusterClient._open_export)
+    _read_export = Awaited(ClusterClient._read_export)
 
 
 class DatabaseMembers(Proxy):

@@ -153,6 +153,12 @@ class ClusterClient:
         check_bytes(key)
         return self._seen.leaders.get(key)
 
+    async def _open_export(self, key: bytes) -> Any:
+        return await self._hosts().repeat(requests.OpenExport(key))
+
+    async def _read_export(self, address: str, name: str, offset: int) -> Any:
+        return await self._hosts().repeat(requests.ReadExport(address, name, offset))
+
     async def _ask_range(self, key: bytes, request: Any) -> Any:
         return self._result(await self._hosts().repeat(requests.QueryPart(key, request)))
 

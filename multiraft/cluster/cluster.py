@@ -243,6 +243,15 @@ class Cluster(Joining):
         self._check_program("drop_range")
         await self.reconciler.provisioning.drop(start, force=force)
 
+    async def _open_export(self, key: bytes) -> Any:
+        """For `Tenant.dump`: take a snapshot of the key's range, and say where it is."""
+        assert self.exports is not None
+        return await self.exports.begin_for_client(key)
+
+    async def _read_export(self, address: str, name: str, offset: int) -> bytes:
+        assert self.exports is not None
+        return await self.exports.read(address, name, offset)
+
     def _check_program(self, call: str) -> None:
         if self.runs != PROGRAM:
             raise MembershipRejected(f"{call} is for clusters from open_cluster, not for a database or store")

@@ -1,4 +1,4 @@
-"""Hands the snapshot of any range to `multiraft backup`, through the host that it asks.
+"""Hands the snapshot of any range to `multiraft backup` or `Tenant.dump`, through the host that it asks.
 
 An export keeps its file open, so a later snapshot can replace that while it is read.
 """
@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, cast
 
 import attrs
 import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
+from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Guarded
 from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.model.table import Table
 from multiraft.cluster.routing.router import Router
@@ -25,7 +25,7 @@ from multiraft.label import MACHINES
 from multiraft.protocols import EXPORTS_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 
-OPEN, READ = "export", "cluster-export"
+OPEN, DUMP, READ = "export", "dump", "cluster-export"
 CHUNK_BYTES: Final = 1 << 20
 OPEN_MAX: Final = 64
 LEASE_S: Final = 60.0
@@ -64,6 +64,7 @@ class Exports:
         self._router, self._host = router, router.host
         self._files: dict[str, tuple[BinaryIO, trio.CancelScope]] = {}
         router.register(OPEN, self._open, reads=True)
+        router.register(DUMP, self._open_for_client, reads=True)
         self._host.answer(READ, self._read)
 
     def is_possible(self) -> bool:
@@ -95,12 +96,22 @@ class Exports:
                 raise
             return {"vacant": (gap.start, gap.end)}
 
+    async def begin_for_client(self, key: bytes) -> Any:
+        return await self._router.at_key(key, DUMP, key, again=True)
+
     async def read(self, address: str, name: str, offset: int) -> bytes:
         if address != self._host.address and self._router.table.host_at(address) is None:
             raise SnapshotUnavailable(f"{address!r:.100} is not a host of this cluster")
         if chunk := await self._host.call(address, READ, cbor2.dumps([name, offset])):
             return chunk
         raise SnapshotUnavailable(f"the host at {address} no longer has the snapshot, or cannot read it")
+
+    async def _open_for_client(self, group: Group, key: Any) -> object:
+        """Other machines decide in `query` what their clients may read."""
+        group.check_running()
+        if not getattr(type(cast("Guarded", group.machine).machine), "_multiraft_shows_all", False):
+            raise TypeError("only the snapshots of multiraft.sqlite:Tenants are given to clients")
+        return await self._open(group, key)
 
     async def _open(self, group: Group, key: Any) -> object:
         await group.read_barrier()  # first, or the snapshot could lack an acknowledged write

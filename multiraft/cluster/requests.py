@@ -69,7 +69,23 @@ class DropRange(Message, method="drop_range"):
     force: bool
 
 
-REQUESTS: Final = (Propose, ProposeMany, Query, QueryPart, FindEnd, Entries, CreateRange, DropRange)
+class OpenExport(_AtKey, method="export"): ...
+
+
+class ReadExport(Message, method="read_export"):
+    address: str
+    name: str
+    offset: int
+    is_read = True
+
+    def is_valid(self) -> bool:
+        return 0 <= self.offset < 1 << 62
+
+
+REQUESTS: Final = (
+    *(Propose, ProposeMany, Query, QueryPart, FindEnd, Entries),
+    *(CreateRange, DropRange, OpenExport, ReadExport),
+)
 
 
 class Located(Record):

@@ -11,8 +11,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from threading import RLock
+from threading import Lock, RLock
 from typing import Any
+
+import trio
 
 from multiraft.interfaces import Executor, StateMachine
 
@@ -39,6 +41,38 @@ class Job:
                 self.running = False
 
 
+class SlowTurns:
+    """Keeps slow queries from taking all threads. Only so many have a turn, and the others wait in order."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._lock = Lock()
+        self._holders: set[object] = set()
+        self._waiting: dict[object, trio.Event] = {}
+        """Empty unless all turns are taken."""
+
+    def try_take(self, query: object) -> bool:
+        """In any thread."""
+        with self._lock:
+            if len(self._holders) < self._count:
+                self._holders.add(query)
+            return query in self._holders
+
+    async def take(self, query: object) -> None:
+        if not self.try_take(query):  # `leave` runs in this thread too, so no turn is freed in between
+            given = self._waiting[query] = trio.Event()
+            await given.wait()
+
+    def leave(self, query: object) -> None:
+        """Give up a turn, or a place in the line."""
+        with self._lock:
+            self._waiting.pop(query, None)
+            self._holders.discard(query)
+            if self._waiting and len(self._holders) < self._count:
+                self._holders.add(first := next(iter(self._waiting)))
+                self._waiting.pop(first).set()
+
+
 class MachinePool:
     """Used only from the host's thread.
 
@@ -46,11 +80,12 @@ class MachinePool:
         queues: Unfinished jobs, by the identity of the machine.
     """
 
-    def __init__(self, executor: Executor | None, *, shared: bool) -> None:
+    def __init__(self, executor: Executor | None, *, shared: bool, threads: int = 1) -> None:
         """`executor` is None with one machine thread. `shared`: the machine factory has a `batch()`."""
         self._executor, self._shared = executor, shared
         self.enabled = executor is not None
         self.queues: dict[int, deque[Job]] = {}
+        self.slow_turns = SlowTurns(threads - 1) if threads > 1 else None
 
     def takes(self, machine: StateMachine) -> bool:
         """Whether the machine's calls run here."""

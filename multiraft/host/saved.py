@@ -80,6 +80,11 @@ def saved_chunks(path: Path, saved: SavedRange) -> Iterator[tuple[int, bytes]]:
         raise ConfigError("backup", f"{path} is damaged: {error}") from None
 
 
+def state_chunks(path: Path) -> Iterator[bytes]:
+    """What the machine's `snapshot` returned. Raises: MultiraftError if the file is damaged."""
+    return read_chunks(_ReadOnly(), str(path))
+
+
 def has_group_snapshots(folder: Path) -> bool:
     """Whether the directory has snapshots that were copied group by group."""
     if os.path.exists(folder / INDEX):

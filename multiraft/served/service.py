@@ -122,6 +122,10 @@ class ClusterService(BaseService):
             case requests.DropRange(start, force):
                 log.info("client call", call="drop_range", start=_shown(start), force=force, by=CLIENT.get())
                 return await cluster.drop_range(start, force=force)
+            case requests.OpenExport(key):
+                return await cluster._open_export(key)
+            case requests.ReadExport(address, name, offset):
+                return await cluster._read_export(address, name, offset)
             case Greet():
                 return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
             case Ping():

@@ -2,5 +2,7 @@
 
 from multiraft.database_errors import Abort
 from multiraft.sqlite.machine import SqliteMachine
+from multiraft.sqlite.tenant import Result, Tenant
+from multiraft.sqlite.tenants import Tenants
 
-__all__ = ["Abort", "SqliteMachine"]
+__all__ = ["Abort", "Result", "SqliteMachine", "Tenant", "Tenants"]

@@ -1,139 +1,130 @@
-"""The connection that an application gets. It enforces `rules.py`, and limits the work of each call.
-
-A call must end alike on all replicas, whatever their connections did before. So statements are not cached:
-a cached one skips the authorizer, and carries its step count over to the next call.
-"""
+"""The connection that an application gets. It enforces the rules, and limits the work of each call."""
 
 from __future__ import annotations
 
 import sqlite3
+import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from itertools import islice
+from operator import length_hint
 from typing import Any, Final, NoReturn, Self
-from weakref import WeakSet
-
-import attrs
 
 from multiraft.database_errors import Abort
-from multiraft.sqlite import rules
+from multiraft.sqlite import hazards, rebuilds, rules, text
+from multiraft.sqlite.authorizer import authorize
+from multiraft.sqlite.call import PYTHON_STEPS, TICK_STEPS, Again, Call, Statement
+from multiraft.sqlite.codes import SEARCH_INDEX, WRONG_SQL, code_of, is_search_mismatch
+from multiraft.sqlite.schema import Schema
 
-TICK_STEPS: Final = 100_000
-"""Steps of SQLite's virtual machine between two calls of the progress handler, which needs the GIL."""
-PYTHON_STEPS: Final = 100
-"""Charged for a statement or a time function, whose cost is mostly outside that machine."""
+PAGE_BYTES: Final = 4096
+PAGES_MAX: Final = (1 << 30) - 1
 VALUE_BYTES: Final = 16 << 20
 PATH_BYTES: Final = 64 << 10
 """Replaces it in a long recursion that concatenates. Around a cycle, that would copy terabytes."""
 OBJECT_BYTES: Final = 48
 """Charged for each row and value that is fetched, beside its content."""
-READ_S: Final = 10.0
-"""CPU time for a query. Steps on large values are slow, and only a write has to do without a clock."""
-
-WRONG_SQL: Final = (
-    *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG),
-    *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT),
-)
-"""Every replica gets these errors. LOCKED and ABORT come from a DROP or pragma while the same call reads."""
-
-WITH_DEFINITIONS: Final = """
-SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type IN ('view', 'trigger') AND instr(lower(sql), 'with')"""
-"""As blobs, which the application's `text_factory` does not change."""
-
-REDEFINED_INDEX: Final = """
-SELECT name FROM sqlite_master WHERE type = 'index' AND tbl_name = ?1 AND instr(lower(sql), (
-    SELECT lower('"' || name || '"') FROM pragma_table_xinfo(?1) ORDER BY cid DESC LIMIT 1
-)) > instr(sql, '(')"""
-"""A "string" in an index comes to mean a new column of that name, and the index is then corrupt."""
-
-
-def code_of(error: BaseException) -> int | None:
-    """SQLite's primary result code. None if the error is Python's own."""
-    code = getattr(error, "sqlite_errorcode", None)
-    return None if code is None else code & 0xFF
-
-
-@attrs.define
-class _Statement:
-    sql: str = ""
-    refusal: str | None = None
-    """SQLite replaces the error of a callback with a text of its own."""
-    actions: set[int] = attrs.Factory(set)
-    concatenates: bool = False
-    """It has a recursion, and that may build ever longer text."""
-    altered: str = ""
-    written: set[str] = attrs.Factory(set)
-    began_s: float = attrs.Factory(time.thread_time)
-
-
-@attrs.define
-class Call:
-    """One `write` or `read`."""
-
-    is_read: bool
-    steps_left: int
-    bytes_left: int
-    began_s: float = attrs.Factory(time.thread_time)
-    statement: _Statement = attrs.Factory(_Statement)
-    cursors: WeakSet[sqlite3.Cursor] = attrs.Factory(WeakSet)
-    definitions: str | None = None
-    """Of the views and triggers that may concatenate in a recursion. None until they are read."""
-    has_row_factory: bool = False
-    failure: Exception | None = None
-    """Ends the call even if the application catches it: an `Abort`, or a failure of this replica."""
-
-    def fail(self, error: Exception) -> NoReturn:
-        self.failure = self.failure or error
-        raise self.failure
-
-    def charge(self, steps: int) -> None:
-        self.steps_left -= steps
-        if self.steps_left < 0:
-            self.fail(Abort("the call exceeds max_steps: use an index, a LIMIT or several calls instead"))
+CACHED_MAX: Final = 32
+CACHED_BYTES: Final = 4096
+"""Of a cached statement's text, and of its last parameters, which it keeps."""
+MIGRATION_GROWTH: Final = 4
+"""Beside `max_bytes`, a migration may add this multiple of the database's size."""
+MIGRATION_STEPS: Final = 16
+"""It gets this multiple of `max_steps` more for each `max_bytes` that the database has."""
 
 
 class Connection(sqlite3.Connection):
-    """Works only within `lent`. The machine's own statements go through `own`."""
+    """Works only within `lent`. The machine's own statements go through `own`.
+
+    Attributes:
+        growth_bytes: The limit on pages allows at most so much growth. None: it may allow more.
+        refuses_counters: `rules.COUNTERS` are replaced, for an entry without a moment. That is permanent.
+    """
 
     def __init__(self, path: str) -> None:
         super().__init__(path, isolation_level=None, check_same_thread=False, cached_statements=0)
+        self.growth_bytes: int | None = None
+        self.refuses_counters = False
+        self.schema = Schema(self.own_rows)
         self._call: Call | None = None
         self._builtins: sqlite3.Connection | None = None
         """Has the time functions that are replaced on this one."""
+        self._cached: dict[tuple[str, bool, bool], Statement] = {}
+        """The application's, least recently used first. sqlite3's own cache would skip the authorizer."""
+        self._own_cached: dict[str, object] = {}
         super().set_authorizer(self._authorize)
         super().set_progress_handler(self._tick, TICK_STEPS)
         # The authorizer sees neither a column's DEFAULT nor the arguments of a function.
-        for name, reason in rules.REFUSED_FUNCTIONS.items():
-            for count in rules.ARGUMENTS[name]:
-                super().create_function(name, count, partial(self._refuse, reason))
+        for name in rules.REFUSED_FUNCTIONS.keys() - rules.COUNTERS:
+            self._replace(name)
         for name, count in rules.TIME_FUNCTIONS.items():
             super().create_function(name, count, partial(self._time, name), deterministic=True)
 
+    def _replace(self, name: str) -> None:
+        for count in rules.ARGUMENTS[name]:
+            super().create_function(name, count, partial(self._replaced, name))
+
     def own(self, sql: str, *parameters: object) -> Any:
         """Run a statement without rules. Returns its first value, if any."""
-        rows = self._own_rows(sql, *parameters)
+        rows = self.own_rows(sql, *parameters)
         return rows[0][0] if rows else None
 
-    def _own_rows(self, sql: str, *parameters: object) -> list[Any]:
-        call, self._call = self._call, None
+    def own_rows(self, sql: str, *parameters: object) -> list[Any]:
+        call, text_factory = self._call, self.text_factory
+        self._call, self.text_factory = None, str
         try:
             return sqlite3.Cursor(self).execute(sql, parameters).fetchall()
         finally:
-            self._call = call
+            self._call, self.text_factory = call, text_factory
+            if parameters and sum(map(length_hint, parameters)) > CACHED_BYTES:
+                self._own_cached.pop(sql, None)
+
+    def own_definition(self, sql: str) -> None:
+        """Create or drop a table of ours, within `lent`."""
+        self._current().changes_connection = True
+        self.own(sql)
+        self._forget()
 
     def own_script(self, sql: str) -> None:
         sqlite3.Cursor(self).executescript(sql)
 
+    def limit_growth(self, growth_bytes: int | None) -> None:
+        pages = (
+            PAGES_MAX if growth_bytes is None else self.own("PRAGMA page_count") + growth_bytes // PAGE_BYTES
+        )
+        self.own(f"PRAGMA max_page_count = {min(pages, PAGES_MAX)}")
+        self.growth_bytes = growth_bytes
+
+    def enforce_keys(self, *, is_on: bool) -> None:
+        """Between transactions."""
+        self.own(f"PRAGMA foreign_keys = {is_on:d}")
+        self._forget()
+
+    def copy_to(self, other: Connection) -> None:
+        """Replace all of the other database, in one transaction."""
+        super().backup(other)
+
     def release(self) -> None:
+        self._cached.clear()  # or the file would stay open
+        self._own_cached.clear()
         if self._builtins is not None:
             self._builtins.close()
         super().close()
 
+    def _forget(self) -> None:
+        """The schema or a pragma may have changed."""
+        self._cached.clear()
+        self.schema = Schema(self.own_rows)
+
     @contextmanager
     def lent(self, call: Call) -> Iterator[None]:
-        """Around the application's code, within a transaction. Its SQL errors become `Abort`."""
+        """Around the application's code. Its SQL errors become `Abort`."""
+        if not (call.has_new_rules or self.refuses_counters):
+            self.refuses_counters = True
+            for name in rules.COUNTERS:
+                self._replace(name)
         self._call, length = call, self.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
         try:
             yield
@@ -146,8 +137,14 @@ class Connection(sqlite3.Connection):
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, length)
             for cursor in call.cursors:
                 cursor.close()
+            call.statement = Statement()  # a traceback may keep the call
+            if call.changes_connection:
+                self._forget()
+                self.own("PRAGMA legacy_alter_table = OFF")
         if call.failure is not None:
             raise call.failure
+        if call.has_begun:
+            raise Abort(rules.UNPAIRED)
 
     def _current(self) -> Call:
         if self._call is None:
@@ -160,22 +157,121 @@ class Connection(sqlite3.Connection):
 
     def _start(self, execute: Callable[[str, Any], object], sql: str, parameters: Any) -> None:
         call = self._current()
-        is_outdated = call.definitions is None or not call.statement.actions.isdisjoint(rules.DEFINES)
-        call.statement = statement = _Statement(sql)
+        call.refusal = None
         call.charge(PYTHON_STEPS)
         super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
-        if is_outdated and not call.is_read:
-            call.definitions = self._step(self._concatenating_definitions)
-        if self._step(rules.is_too_deep, sql):
+        key = sql, call.is_read, call.has_new_rules
+        statement = self._cached.pop(key, None) if type(sql) is str else None
+        call.is_tick_early = statement is not None
+        if statement is not None:
+            call.has_reused = True
+        elif self._step(rules.is_too_deep, sql):
             call.fail(Abort(f"the statement has over {rules.SELECTS_MAX} SELECTs: use several instead"))
+        else:
+            statement = Statement(sql)
+        call.statement = statement
+        if call.modes.is_exact:  # reading this clock is a system call, in which threads often lose their core
+            call.statement_began_s = time.thread_time()
+        if not call.is_read:
+            self._check(self._read_schema, call)
         try:
             self._step(execute, sql, parameters)
         finally:  # INSERT OR FAIL keeps its first rows
-            if call.failure is None and any(map(self._has_largest_rowid, statement.written)):
-                call.fail(Abort(rules.LARGEST_ROWID))
-        adds_column = statement.altered and "add" in sql.lower().split()
-        if adds_column and (index := self._step(self.own, REDEFINED_INDEX, statement.altered)):
-            call.fail(Abort(f"index {index} has this name as a string: use single quotes there instead"))
+            if statement.actions <= rules.CACHED and self._may_cache(call, sql, parameters):
+                self._cached[key] = statement
+                if len(self._cached) > CACHED_MAX:
+                    del self._cached[next(iter(self._cached))]
+            else:
+                statement.prepared = None
+            if not call.is_read:
+                self._after_write(call, statement)
+        if call.changes_connection and (statement.created or statement.altered or statement.new_index):
+            self._check(hazards.check_definition, self.own_rows, call, statement)
+
+    def _read_schema(self, call: Call) -> None:
+        call.concatenating, call.schema_version = self.schema.concatenating, self.schema.version
+        # FTS5 caches statements of its own.
+        call.has_reused |= bool(self.schema.virtual) and not call.modes.is_exact
+
+    @staticmethod
+    def _may_cache(call: Call, sql: str, parameters: Any) -> bool:
+        if call.modes.is_exact or call.modes.is_guarded or call.statement.prepared is None:
+            return False
+        if type(parameters) not in (tuple, list, dict) or type(sql) is not str or len(sql) > CACHED_BYTES:
+            return False
+        values = parameters.values() if type(parameters) is dict else parameters
+        return sum(map(length_hint, values)) <= CACHED_BYTES
+
+    def __call__(self, sql: str, /) -> Any:
+        """sqlite3 prepares statements with this, as its own cache is off."""
+        if (call := self._call) is None:
+            return self._own_prepared(sql)
+        statement = call.statement
+        if statement.prepared is None:
+            prepared = super().__call__(sql)
+            statement.prepared, statement.is_prepared = prepared, True
+            if call.has_new_rules and not call.is_read:
+                self._check(self._before_write, call, statement)
+        return statement.prepared
+
+    def _own_prepared(self, sql: str) -> object:
+        if sql.startswith("PRAGMA"):  # some act while they are prepared
+            return super().__call__(sql)
+        prepared = self._own_cached[sql] = self._own_cached.pop(sql, None) or super().__call__(sql)
+        if len(self._own_cached) > CACHED_MAX:
+            del self._own_cached[next(iter(self._own_cached))]
+        return prepared
+
+    def _before_write(self, call: Call, statement: Statement) -> None:
+        if parts := statement.targets & self.schema.search_parts:
+            raise Abort(f"{min(parts)} belongs to an FTS5 table: change that one instead")
+        if not call.modes.is_exact and any(_is_command(statement, each) for each in self.schema.virtual):
+            raise Again(is_exact=True)
+        is_migration = statement.sets_version or not statement.actions.isdisjoint(rules.MIGRATES)
+        if is_migration and not call.growth_bytes:
+            size = self.own("PRAGMA page_count") * PAGE_BYTES
+            call.growth_bytes = call.bytes_max + MIGRATION_GROWTH * size
+            call.steps_max *= 1 + MIGRATION_STEPS * size // call.bytes_max
+            self.limit_growth(call.growth_bytes)
+        if statement.dropped:
+            rebuilds.before_drop(self.own_rows, self.schema, call, statement.dropped)
+
+    def _after_write(self, call: Call, statement: Statement) -> None:
+        may_undo_change = call.changes_connection and sqlite3.SQLITE_SAVEPOINT in statement.actions
+        may_define = not statement.actions <= rules.KEEP_SCHEMA
+        if may_undo_change or statement.sets_flag or (may_define and self._has_new_schema(call)):
+            call.changes_connection = True
+            self._forget()
+        if call.failure is None and (statement.written or may_define):
+            self._check(self._check_written, call, statement)
+        call.clock_calls.clear()
+
+    def _has_new_schema(self, call: Call) -> bool:
+        """`CREATE TABLE IF NOT EXISTS` mostly changes nothing."""
+        return call.failure is not None or call.schema_version != self._step(
+            self.own, "PRAGMA schema_version"
+        )
+
+    def _check_written(self, call: Call, statement: Statement) -> None:
+        for table in statement.written:
+            if hazards.has_largest_rowid(self.own_rows, table):
+                raise Abort(rules.LARGEST_ROWID)
+        if not call.has_new_rules:
+            return
+        rebuilds.note(call, statement)
+        if call.clock_calls:
+            tables = statement.written if statement.actions <= rules.KEEP_SCHEMA else self.schema.stored_times
+            hazards.check_stored_clock(self.own_rows, self.schema, call, sorted(tables))
+        if statement.updated:
+            hazards.check_replacement(self.own_rows, self.schema, statement)
+
+    def _check(self, check: Callable[..., None], *arguments: object) -> None:
+        """Whatever it raises ends the call."""
+        call = self._current()
+        try:
+            check(*arguments)
+        except Exception as error:
+            call.fail(Abort(str(error)) if code_of(error) in WRONG_SQL else error)
 
     def _step(self, method: Callable[..., Any], *arguments: object) -> Any:
         """Every error of SQLite passes here before the application can catch it."""
@@ -185,82 +281,72 @@ class Connection(sqlite3.Connection):
         except MemoryError as error:
             call.fail(error)
         except (sqlite3.Error, BufferError, OverflowError, TypeError, ValueError) as error:
-            code, refusal = code_of(error), call.statement.refusal
+            code, refusal = code_of(error), call.refusal
             if code == sqlite3.SQLITE_READONLY and call.is_read:
                 refusal = "a query cannot change the database: use a proposal instead"
             elif call.failure is not None or code not in (None, *WRONG_SQL):
                 call.fail(error)
-            if not self.in_transaction:  # OR ROLLBACK: further statements would each commit
+            if is_search_mismatch(error):
+                call.fail(Abort(SEARCH_INDEX))
+            if rebuilds.lacks_parent(call, error):
+                call.fail(Again(keys_off=True))
+            if not (call.is_read or self.in_transaction):  # OR ROLLBACK: further statements would each commit
                 call.fail(Abort(refusal or str(error)))
             if refusal or code is None:
                 raise sqlite3.ProgrammingError(refusal or str(error)) from None
             raise
-
-    def _concatenating_definitions(self) -> str:
-        rows = self._own_rows(WITH_DEFINITIONS)
-        return " ".join(filter(rules.concatenates, (sql.decode(errors="replace") for (sql,) in rows))).lower()
-
-    def _has_largest_rowid(self, table: str) -> bool:
-        quoted = table.replace('"', '""')
-        try:
-            # A view may be endless. `_authorize` refuses it, by its `source`.
-            return bool(self.own(f'SELECT 1 FROM "{quoted}" WHERE _rowid_ = 0x7fffffffffffffff'))
-        except sqlite3.Error as error:
-            if code_of(error) not in WRONG_SQL:  # otherwise it has no rowids
-                self._current().fail(error)
-            return False
 
     # --- what SQLite calls ------------------------------------------------------------------------
 
     def _authorize(
         self, action: int, first: str | None, second: str | None, schema: str | None, source: str | None
     ) -> int:
-        if (call := self._call) is None:
+        if self._call is None:
             return sqlite3.SQLITE_OK if source is None else sqlite3.SQLITE_DENY
-        statement, names = call.statement, ((first or "").lower(), (second or "").lower())
-        statement.actions.add(action)
-        refusal = rules.action_refusal(statement.sql, action, *names, schema)
-        if action == sqlite3.SQLITE_PRAGMA:
-            # ADD COLUMN tests its constraints with quick_check.
-            may_differ = call.is_read or sqlite3.SQLITE_ALTER_TABLE in statement.actions
-            refusal = refusal or rules.pragma_refusal(*names, may_differ=may_differ)
-        elif action == sqlite3.SQLITE_FUNCTION and statement.actions.isdisjoint(rules.DEFINES_TABLE):
-            refusal = rules.REFUSED_FUNCTIONS.get(names[1])  # only some versions ask about a DEFAULT
-        elif action == sqlite3.SQLITE_RECURSIVE and call.definitions is not None:
-            is_stored = source is not None and source.lower() in call.definitions  # the recursion's name
-            statement.concatenates |= is_stored or rules.concatenates(statement.sql)
-        elif action == sqlite3.SQLITE_ALTER_TABLE:
-            statement.altered = second or ""
-        if refusal:
-            statement.refusal = refusal
-            return sqlite3.SQLITE_DENY
-        if action in rules.WRITES and first and first not in ("sqlite_master", "sqlite_temp_master"):
-            statement.written.add(first)
-        return sqlite3.SQLITE_OK
+        return authorize(self._call, action, first or "", second or "", schema, source)
 
     def _tick(self) -> None:
         """An exception interrupts the statement."""
         if (call := self._call) is None:
             return
-        call.charge(TICK_STEPS)
+        call.tick()
         if call.statement.concatenates:
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, PATH_BYTES)
-        if call.is_read and time.thread_time() > call.began_s + READ_S:
-            call.fail(Abort(f"the query takes over {READ_S:.0f} s: use an index or a LIMIT instead"))
 
-    def _refuse(self, reason: str, *_: object) -> NoReturn:
-        self._current().statement.refusal = reason
+    def _refuse(self, reason: str) -> NoReturn:
+        self._current().refusal = reason
         raise ValueError(reason)
 
+    def _replaced(self, name: str, *arguments: object) -> int | bytes | str:
+        call = self._current()
+        if name not in rules.OF_MOMENT or not call.has_new_rules:
+            self._refuse(rules.REFUSED_FUNCTIONS[name])
+        call.charge(PYTHON_STEPS)
+        if name == "random":
+            return max(int.from_bytes(call.random_bytes(8), signed=True), 1 - 2**63)  # `abs` must work
+        if name == "randomblob":
+            [count] = arguments
+            count = count if type(count) is int else self._builtin("CAST(? AS INTEGER)", count) or 0
+            return call.random_bytes(min(max(count, 1), VALUE_BYTES + 1))
+        return call.now()[rules.CLOCK_FUNCTIONS[name]]
+
     def _time(self, name: str, *arguments: object) -> Any:
-        self._current().charge(PYTHON_STEPS)
+        if self._call is not None:  # otherwise an own statement reads a generated column
+            self._current().charge(PYTHON_STEPS)
+        if rules.reads_time_zone(name, arguments):
+            self._refuse(f"this {name}() {rules.TIME_ZONE}")
         if rules.reads_clock(name, arguments):
-            self._refuse(f"this {name}() {rules.CLOCK}")
+            if not (call := self._current()).has_new_rules:
+                self._refuse(f"this {name}() {rules.CLOCK}")
+            if not call.is_read:
+                call.clock_calls.add((name, *arguments))
+            arguments = (*rules.with_now(name, arguments, call.now()),)
+        return self._builtin(f"{name}({','.join('?' * len(arguments))})", *arguments)
+
+    def _builtin(self, expression: str, *arguments: object) -> Any:
         if self._builtins is None:
             self._builtins = sqlite3.connect(":memory:", check_same_thread=False)
-        return self._builtins.execute(
-            f"SELECT {name}({','.join('?' * len(arguments))})", arguments
-        ).fetchone()[0]
+        return self._builtins.execute(f"SELECT {expression}", arguments).fetchone()[0]
 
     # --- what the application calls ---------------------------------------------------------------
 
@@ -280,6 +366,11 @@ class Connection(sqlite3.Connection):
     def executescript(self, script: str, /) -> Cursor:
         return self.cursor().executescript(script)
 
+    def rollback(self) -> NoReturn:
+        if (call := self._current()).has_new_rules:
+            call.fail(Abort(rules.ROLLED_BACK))
+        raise sqlite3.ProgrammingError(rules.TRANSACTION)
+
 
 def _refused(reason: str) -> property:
     def refuse(*_: object) -> NoReturn:
@@ -288,7 +379,7 @@ def _refused(reason: str) -> property:
     return property(refuse, refuse)
 
 
-for _name in ("commit", "rollback", "close", "__enter__", "isolation_level", "autocommit"):
+for _name in ("commit", "close", "__enter__", "isolation_level", "autocommit"):
     setattr(Connection, _name, _refused(rules.TRANSACTION))
 for _name in (
     *("create_function", "create_aggregate", "create_window_function", "create_collation", "total_changes"),
@@ -302,6 +393,8 @@ class Cursor(sqlite3.Cursor):
     connection: Connection
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        if _may_have_names(sql) and not isinstance(parameters, dict) and hasattr(parameters, "__getitem__"):
+            sql, _ = text.numbered(sql)
         self.connection._start(super().execute, sql, parameters)
         call, columns = self.connection._current(), [each[0] for each in (self.description or ())[:3]]
         if columns == ["addr", "opcode", "p1"] and not call.is_read:  # the authorizer is not asked
@@ -309,13 +402,27 @@ class Cursor(sqlite3.Cursor):
         return self
 
     def executemany(self, sql: str, parameters: Any, /) -> Self:
-        self.connection._start(super().executemany, sql, parameters)
+        sql, numbers = text.numbered(sql) if _may_have_names(sql) else (sql, {})
+        executemany = super().executemany
+
+        def execute(sql: str, _: None) -> None:
+            executemany(sql, map(partial(_by_number, numbers), parameters) if numbers else parameters)
+
+        self.connection._start(execute, sql, None)
         return self
 
     def executescript(self, script: str, /) -> Self:
         """Unlike that of sqlite3, it stays within the transaction."""
-        for statement in self.connection._step(list, rules.statements(script)):
-            self.execute(statement).fetchall()
+        has_new_rules = self.connection._current().has_new_rules
+        for statement in self.connection._step(list, text.statements(script)):
+            if not has_new_rules:
+                self.execute(statement).fetchall()
+            elif rules.DUMPED_VIRTUAL.match(statement):
+                raise sqlite3.ProgrammingError(
+                    "this dump has a virtual table: load the database's file instead"
+                )
+            elif not rules.DUMP_ONLY.match(statement):
+                self.execute(text.without_unistr(statement)).fetchall()
         return self
 
     def __next__(self) -> Any:
@@ -326,9 +433,9 @@ class Cursor(sqlite3.Cursor):
             row = self.connection._step(super().__next__)
         finally:
             self.row_factory = factory
-        call.bytes_left -= OBJECT_BYTES * (1 + len(row))
-        call.bytes_left -= sum(len(each) for each in row if isinstance(each, (str, bytes)))
-        if call.bytes_left < 0:
+        call.fetched_bytes += OBJECT_BYTES * (1 + len(row))
+        call.fetched_bytes += sum(len(each) for each in row if isinstance(each, (str, bytes)))
+        if call.fetched_bytes > call.bytes_max:
             call.fail(Abort("the call fetches more than max_bytes: use a LIMIT and several calls instead"))
         return row if factory is None else factory(self, row)
 
@@ -341,3 +448,50 @@ class Cursor(sqlite3.Cursor):
 
     def fetchall(self) -> list[Any]:
         return [*self]
+
+
+def _is_command(statement: Statement, table: str) -> bool:
+    """Such as `INSERT INTO f (f) VALUES ('rebuild')`. It depends on the options that FTS5 has read on this
+    connection, and a rollback does not undo what it sets there."""
+    if table not in statement.written or statement.updated:
+        return False
+    words = text.words(statement.sql)
+    return words.count(table) > 1 and "'delete'" not in words
+
+
+def _may_have_names(sql: object) -> bool:
+    """Python 3.11 binds a sequence to named parameters. Later ones warn of that, and 3.14 refuses it."""
+    return sys.version_info >= (3, 12) and isinstance(sql, str) and any(mark in sql for mark in ":@$#")
+
+
+def _by_number(numbers: dict[str, int], row: Any) -> Any:
+    """For a statement whose names were replaced. sqlite3 looks `?1` up as "1"."""
+    if not isinstance(row, dict):
+        return row
+    renamed = dict(row)
+    for name, number in numbers.items():
+        try:
+            renamed[str(number)] = row[name[1:]]
+        except LookupError:
+            raise sqlite3.ProgrammingError(
+                f"You did not supply a value for binding parameter {name}."
+            ) from None
+    return renamed
+
+
+def _check_preparing() -> None:
+    """The rules need to run between preparing a statement and its first step."""
+    asked: list[str] = []
+
+    class Probe(sqlite3.Connection):
+        def __call__(self, sql: str, /) -> Any:
+            asked.append(sql)
+            return super().__call__(sql)
+
+    with closing(Probe(":memory:", cached_statements=0)) as probe:
+        probe.execute("SELECT 1").execute("SELECT 1")
+    if len(asked) != 2:
+        raise ImportError("multiraft.sqlite does not know how this version of Python prepares statements")
+
+
+_check_preparing()

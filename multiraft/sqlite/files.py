@@ -4,26 +4,34 @@ from __future__ import annotations
 
 import os
 import resource
+import shutil
 import sqlite3
 import tempfile
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from multiraft.errors import LaterVersion, StorageFailed
 from multiraft.runtime import system
-from multiraft.sqlite.connection import WRONG_SQL, Connection, code_of
+from multiraft.runtime.cgroups import memory_bytes
+from multiraft.sqlite import rules
+from multiraft.sqlite.codes import WRONG_SQL, code_of
+from multiraft.sqlite.connection import PAGE_BYTES, Connection
+from multiraft.sqlite.schema import FRAGILE_INDEXES
 
 FORMAT: Final = 1
 APPLICATION_ID: Final = int.from_bytes(b"mrft")
-PAGE_BYTES: Final = 4096
 CACHE_BYTES: Final = 256 << 10
 CHUNK_BYTES: Final = 1 << 20
-OPEN_MAX: Final = 256
-"""Each open database has three descriptors, a cache and its schema."""
+OPEN_BYTES: Final = 1 << 20
+"""About what an open database takes with a large schema: that, its cache and its statements."""
+OPEN_MAX: Final = max(256, memory_bytes() // 4 // OPEN_BYTES)
+"""By the memory. Each also has three descriptors: see `open_max`."""
+TEMPORARY_FOLDERS: Final = ("/var/tmp", "/usr/tmp", "/tmp")
 
 # Until `sync`, the Raft log has every entry. Defaults that builds of SQLite differ in are set too.
 OPTIONS: Final = f"""
@@ -31,8 +39,8 @@ PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON; PRAGMA cache_size = -{CACHE_
 PRAGMA wal_autocheckpoint = 256; PRAGMA journal_size_limit = 2097152;
 PRAGMA foreign_keys = ON; PRAGMA recursive_triggers = OFF; PRAGMA trusted_schema = ON;
 """
-SCHEMA: Final = f"""
-PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE; PRAGMA journal_mode = WAL;
+NEW_FILE: Final = f"PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE; PRAGMA journal_mode = WAL;"
+OWN_TABLES: Final = f"""
 BEGIN;
 PRAGMA application_id = {APPLICATION_ID};
 CREATE TABLE multiraft_state (id INTEGER PRIMARY KEY, format, applied_index);
@@ -42,7 +50,7 @@ CREATE INDEX multiraft_expiry ON multiraft_receipts (expires_ms);
 COMMIT;
 """
 
-_open: dict[File, None] = {}
+_open: OrderedDict[File, None] = OrderedDict()
 """Least recently used first. Threads use only single operations on it, which are atomic."""
 
 
@@ -59,7 +67,7 @@ class File:
         """Read on first use, so that a damaged file still has a machine that can discard it."""
         if self._index is None:
             with self._lock, _as_damage(self._path):
-                self._remove("-incoming")
+                self._remove("-incoming")  # of an interrupted restore or load
                 self._index = (_index_at(self._path) or 0) if os.path.exists(self._path) else 0
         return self._index
 
@@ -68,9 +76,11 @@ class File:
         self._index = index
 
     @contextmanager
-    def connection(self) -> Iterator[Connection]:
-        """What is not committed within the block is rolled back."""
+    def connection(self, *, with_counters: bool = False) -> Iterator[Connection]:
+        """What is not committed within the block is rolled back. `with_counters`: see `rules.COUNTERS`."""
         with self._lock:
+            if with_counters and self._db is not None and self._db.refuses_counters:
+                self.close()
             db = self._db = self._db or self._connect()
             _open.pop(self, None)
             _open[self] = None
@@ -84,12 +94,13 @@ class File:
         _make_room()
         if not (expected := self.applied_index):
             system.make_directories(Path(self._path).parent)
+        _ensure_temporary_folder(os.path.dirname(self._path))
         db = Connection(self._path)
         with ExitStack() as on_error, _as_damage(self._path):
             on_error.callback(db.release)
             db.own_script(OPTIONS)
             if (found := _index_in(db, self._path)) is None and not expected:
-                db.own_script(SCHEMA)
+                db.own_script(NEW_FILE + OWN_TABLES)
             elif found != expected:
                 raise StorageFailed(f"{self._path} was deleted or replaced while the host ran")
             on_error.pop_all()
@@ -109,17 +120,32 @@ class File:
                 f"PRAGMA application_id = {APPLICATION_ID}; PRAGMA synchronous = NORMAL"
             )
 
+    @contextmanager
+    def scratch(self) -> Iterator[str]:
+        """The name for a temporary file beside the database."""
+        try:
+            yield f"{self._path}-incoming"
+        finally:
+            self._remove("-incoming")
+
+    def free_bytes(self) -> int:
+        return shutil.disk_usage(os.path.dirname(self._path)).free
+
     def wal_bytes(self) -> int:
         with self._lock:
             return 0 if self._db is None else os.path.getsize(f"{self._path}-wal")
 
     def is_intact(self) -> bool:
-        """Reads the whole file, and compares its indexes with their tables."""
+        """Reads the whole file, and compares its indexes with their tables.
+
+        But not those that SQLite itself may have broken in an earlier release, alike on all replicas.
+        """
 
         def findings(reader: sqlite3.Connection) -> Iterator[bytes]:
             reader.execute("PRAGMA ignore_check_constraints = ON").close()
+            fragile = tuple(f" index {name}" for (name,) in reader.execute(FRAGILE_INDEXES))
             for (text,) in reader.execute(f"PRAGMA integrity_check({1 << 30})"):
-                if text.startswith("***") or "index" in text:  # the others are about types and constraints
+                if rules.is_damage(text) and not text.endswith(fragile):
                     yield text.encode()
 
         try:
@@ -150,7 +176,7 @@ class File:
                     "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA locking_mode = EXCLUSIVE"
                 )
                 reader.backup(copy)
-            _check_pages(reader, self._path)
+            check_pages(reader, self._path)
             yield from iter(partial(file.read, CHUNK_BYTES), b"")
 
     def replace(self, chunks: Iterable[bytes]) -> None:
@@ -199,18 +225,40 @@ def _as_damage(path: str) -> Iterator[None]:
         raise
 
 
-def _make_room() -> None:
+def open_max() -> int:
+    """How many databases stay open. They take at most three quarters of the descriptors."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    kept = OPEN_MAX if limit == resource.RLIM_INFINITY else min(OPEN_MAX, limit // 8)
-    for file in [*_open][:-kept]:
-        if file._lock.acquire(blocking=False):
-            try:
-                file.close()
-            finally:
-                file._lock.release()
+    if limit == resource.RLIM_INFINITY:
+        return OPEN_MAX
+    return min(OPEN_MAX, max(limit // 8, limit // 4 - 256))
 
 
-def _check_pages(reader: sqlite3.Connection, path: str) -> None:
+def _make_room() -> None:
+    for _ in range(len(_open) - open_max()):
+        try:
+            file, _ = _open.popitem(last=False)
+        except KeyError:  # other threads were quicker
+            return
+        if not file._lock.acquire(blocking=False):
+            _open[file] = None
+            continue
+        try:
+            file.close()
+        finally:
+            file._lock.release()
+
+
+@cache
+def _ensure_temporary_folder(fallback: str) -> None:
+    """SQLite needs one for large sorts and updates, and a read-only container has none. It is per process."""
+    usual = os.environ.get("SQLITE_TMPDIR"), os.environ.get("TMPDIR"), *TEMPORARY_FOLDERS
+    if not any(each and os.path.isdir(each) and os.access(each, os.W_OK | os.X_OK) for each in usual):
+        quoted = fallback.replace("'", "''")
+        with closing(sqlite3.connect(":memory:")) as db:
+            db.execute(f"PRAGMA temp_store_directory = '{quoted}'")
+
+
+def check_pages(reader: sqlite3.Connection, path: str) -> None:
     """Damage must not spread to other replicas and backups."""
     reader.execute("PRAGMA ignore_check_constraints = ON")
     try:

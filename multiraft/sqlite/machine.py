@@ -9,18 +9,31 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+import attrs
 import cbor2
 
 from multiraft.database_errors import Abort
 from multiraft.interfaces import StateMachine
-from multiraft.sqlite.connection import Call, Connection, code_of
-from multiraft.sqlite.files import CACHE_BYTES, FORMAT, PAGE_BYTES, File
+from multiraft.sqlite import rebuilds, uploads
+from multiraft.sqlite.call import FIRST, Again, Call, Modes
+from multiraft.sqlite.codes import SEARCH_INDEX, WRONG_SQL, code_of, is_search_mismatch
+from multiraft.sqlite.connection import VALUE_BYTES, Connection
+from multiraft.sqlite.files import CACHE_BYTES, FORMAT, File
 from multiraft.sqlite.rules import RESERVED
+from multiraft.sqlite.text import quoted
+from multiraft.sqlite.uploads import Load, Upload
 from multiraft.types import Entry, GroupId
 
-PAGES_MAX: Final = (1 << 30) - 1
 QUICK_S: Final = 0.5
 """What a statement has written in this CPU time fits into memory."""
+LOST_ROW: Final = (
+    "SQLite has lost track of a row. If it was deleted while a SELECT read it, call fetchall first. If an "
+    "UPDATE replaced a row that it refers to, delete that one first. Otherwise REINDEX the table"
+)
+TOO_LARGE: Final = (
+    "the call adds more than max_bytes, or AUTOINCREMENT has no keys left: "
+    "use several calls, or smaller keys, instead"
+)
 
 
 class SqliteMachine(StateMachine):
@@ -40,6 +53,7 @@ class SqliteMachine(StateMachine):
     """A cluster's host has at least so many `machine_threads`, so that a slow call delays no other range."""
 
     multiraft_hooks = ("library_version", "min_machine_threads")
+    _multiraft_wants_moments = True
     blocking = True
     shares_store = False
     snapshot_on_demand = True
@@ -75,6 +89,7 @@ class SqliteMachine(StateMachine):
             except Abort as abort:
                 result = abort.as_result()
                 with self.__file.connection() as db:
+                    db.limit_growth(None)
                     _begin(db, entry)
                     _commit(db, entry, result)
                 if self.__file.wal_bytes() > self.max_bytes // 8:
@@ -84,67 +99,134 @@ class SqliteMachine(StateMachine):
         return results
 
     def __write(self, entry: Entry) -> object:
-        """SQLite reports some errors of the SQL as failures of the disk. A second attempt tells them apart.
+        modes = FIRST
+        while True:
+            try:
+                return self.__write_with(entry, modes)
+            except Again as again:
+                modes = attrs.evolve(modes, **again.changes)
+            except Load as load:
+                self.__load(entry, load.upload)
+                return None
+            finally:
+                if modes.is_exact:  # before and after such an attempt
+                    self.__file.close()
 
-        `max_bytes` and an exhausted AUTOINCREMENT look like a full disk. The second attempt writes nothing
+    def __write_with(self, entry: Entry, modes: Modes) -> object:
+        """SQLite reports some errors of the SQL as failures of the disk. A further attempt tells them apart.
+
+        `max_bytes` and an exhausted AUTOINCREMENT look like a full disk. The further attempt writes nothing
         before its commit. It is not made if temporary files may be what filled the disk, as they would fill
         the memory too.
 
         Deleting the row under a running SELECT looks like damage. It recurs, and the file is intact.
         """
-        call = self.__call(is_read=False)
+        call = self.__call(entry, modes)
         try:
             return self.__attempt(entry, call, in_memory=False)
         except sqlite3.Error as error:
             if code_of(error) == sqlite3.SQLITE_FULL:
-                is_quick = time.thread_time() < call.statement.began_s + QUICK_S
-                if not is_quick and self.__file.wal_bytes() + CACHE_BYTES < self.max_bytes // 2:
+                if not modes.is_exact:
+                    raise Again(is_exact=True) from None
+                if not self.__fits_memory(call):
                     raise
-            elif code_of(error) == sqlite3.SQLITE_CORRUPT and self.__file.is_intact():
-                self.__file.close()  # its cache may be what was damaged
-            else:
+            elif code_of(error) != sqlite3.SQLITE_CORRUPT or not self.__file.is_intact():
                 raise
+        call = self.__call(entry, attrs.evolve(modes, is_exact=True))
+        self.__file.close()  # its cache may be what was damaged
         try:
-            return self.__attempt(entry, self.__call(is_read=False), in_memory=True)
+            return self.__attempt(entry, call, in_memory=True)
         except sqlite3.Error as error:
             if code_of(error) == sqlite3.SQLITE_CORRUPT and self.__file.is_intact():
-                raise Abort("a row was deleted while a SELECT read it: call fetchall first instead") from None
+                raise Abort(LOST_ROW) from None
             raise
         finally:
             self.__file.close()
 
-    def __call(self, *, is_read: bool) -> Call:
-        return Call(is_read, self.max_steps, self.max_bytes)
+    def __fits_memory(self, call: Call) -> bool:
+        """After SQLITE_FULL. Raises: Abort if a large migration has evidently reached its limit."""
+        if time.thread_time() < call.statement_began_s + QUICK_S:
+            return True
+        written = self.__file.wal_bytes() + CACHE_BYTES
+        if call.growth_bytes <= 2 * self.max_bytes:
+            return written >= self.max_bytes // 2
+        if written + VALUE_BYTES >= call.growth_bytes and self.__file.free_bytes() > VALUE_BYTES:
+            raise Abort(TOO_LARGE) from None
+        return False
+
+    def __call(self, entry: Entry | None, modes: Modes) -> Call:
+        return Call(entry is None, self.max_steps, self.max_bytes, modes, getattr(entry, "moment", None))
 
     def __attempt(self, entry: Entry, call: Call, *, in_memory: bool) -> object:
-        with self.__file.connection() as db:
+        with self.__file.connection(with_counters=call.has_new_rules) as db:
             if in_memory:
                 db.own_script("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")
-            _begin(db, entry, db.own("PRAGMA page_count") + self.max_bytes // PAGE_BYTES)
+            # The limit of an earlier call is no higher than this one's, and mostly high enough.
+            if call.modes.is_exact or db.growth_bytes != self.max_bytes:
+                db.limit_growth(self.max_bytes)
+            if not call.modes.keys_off:
+                return self.__transaction(db, entry, call, in_memory=in_memory)
+            db.enforce_keys(is_on=False)
             try:
-                with db.lent(call):
-                    result = self.write(db, entry)
-            except sqlite3.Error as error:
-                if in_memory and code_of(error) == sqlite3.SQLITE_FULL:
-                    raise Abort(
-                        "the call adds more than max_bytes, or AUTOINCREMENT has no keys left: "
-                        "use several calls, or smaller keys, instead"
-                    ) from None
-                raise
-            result = _without_rows(result) if call.has_row_factory else result
-            _commit(db, entry, result)
-            return result
+                return self.__transaction(db, entry, call, in_memory=in_memory)
+            finally:
+                if db.in_transaction:  # first, or the pragma would do nothing
+                    db.own("ROLLBACK")
+                db.enforce_keys(is_on=True)
+
+    def __transaction(self, db: Connection, entry: Entry, call: Call, *, in_memory: bool) -> object:
+        before = rebuilds.violations(db.own_rows, db.schema) if call.modes.keys_off else None
+        _begin(db, entry)
+        try:
+            with db.lent(call):
+                result = self.write(db, entry)
+        except sqlite3.Error as error:
+            if in_memory and code_of(error) == sqlite3.SQLITE_FULL:
+                raise Abort(TOO_LARGE) from None
+            raise
+        if before is not None:
+            rebuilds.check_keys(call, rebuilds.violations(db.own_rows, db.schema) - before)
+        if call.modes.is_exact:
+            db.limit_growth(None)  # the receipt does not count
+        result = _without_rows(result) if call.has_row_factory else result
+        _commit(db, entry, result)
+        return result
+
+    def __load(self, entry: Entry, upload: Upload) -> None:
+        """In one transaction, so a crash leaves the old database or the new one, each with its own index."""
+        with self.__file.connection() as db, self.__file.scratch() as path:
+            new = uploads.assemble(db, upload, path)
+            try:
+                _begin(new, entry)
+                uploads.copy_receipts(db, new)
+                _commit(new, entry, None)
+                db.limit_growth(None)
+                new.copy_to(db)
+            finally:
+                new.release()
+        self.__file.applied_index = entry.index
+        self.__file.close()  # which empties the WAL, and forgets the old schema
 
     def query(self, request: Any) -> object:
-        with self.__reading() as db:
-            db.own_script("PRAGMA query_only = ON; BEGIN")
+        try:
             try:
-                with db.lent(call := self.__call(is_read=True)):
+                return self.__query(request, FIRST)
+            except Again as again:
+                return self.__query(request, Modes(**again.changes))
+        except Abort as abort:
+            return abort.as_result()
+
+    def __query(self, request: Any, modes: Modes) -> object:
+        """It needs no transaction, as no write overlaps with it."""
+        with self.__reading() as db:
+            if modes.is_guarded:
+                db.own_script("PRAGMA query_only = ON; BEGIN")
+            try:
+                with db.lent(call := self.__call(None, modes)):
                     result = self.read(db, request)
-            except Abort as abort:
-                return abort.as_result()
             finally:
-                db.own("PRAGMA query_only = OFF")
+                if modes.is_guarded:
+                    db.own("PRAGMA query_only = OFF")
         return _without_rows(result) if call.has_row_factory else result
 
     def find_receipt(self, receipt_id: bytes, /) -> Any:
@@ -181,25 +263,25 @@ class SqliteMachine(StateMachine):
         self.__file.close()
 
 
-def _begin(db: Connection, entry: Entry, pages_max: int = PAGES_MAX) -> None:
+def _begin(db: Connection, entry: Entry) -> None:
+    db.own("BEGIN")
     # This insert comes before the application's statements, so that `lastrowid` starts alike everywhere.
-    db.own_script(
-        f"PRAGMA max_page_count = {pages_max}; BEGIN;"
-        f"REPLACE INTO multiraft_state VALUES (0, {FORMAT}, {entry.index})"
-    )
+    db.own("REPLACE INTO multiraft_state VALUES (0, ?, ?)", FORMAT, entry.index)
 
 
 def _commit(db: Connection, entry: Entry, result: object) -> None:
     if receipt := entry.receipt(result):
-        db.own(f"PRAGMA max_page_count = {PAGES_MAX}")
         db.own("DELETE FROM multiraft_receipts WHERE expires_ms <= ?", receipt.time_ms)
         db.own(
             "REPLACE INTO multiraft_receipts VALUES (?, ?, ?)", receipt.id, receipt.expires_ms, receipt.data
         )
     try:
         db.own("COMMIT")
-    except sqlite3.IntegrityError as error:  # a deferred foreign key
-        raise Abort(str(error)) from None
+    except sqlite3.Error as error:
+        if code_of(error) not in WRONG_SQL:
+            raise
+        # A deferred foreign key, or what FTS5 has put off until now.
+        raise Abort(SEARCH_INDEX if is_search_mismatch(error) else str(error)) from None
 
 
 def _contents(reader: sqlite3.Connection) -> Iterator[bytes]:
@@ -209,7 +291,10 @@ def _contents(reader: sqlite3.Connection) -> Iterator[bytes]:
         "SELECT type, name, sql FROM sqlite_master ORDER BY type, name",
         "SELECT id, expires_ms FROM multiraft_receipts ORDER BY id",
     ]
-    for (table,) in reader.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name"):
+    tables = (
+        "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage ORDER BY name"  # no virtual ones
+    )
+    for (table,) in reader.execute(tables):
         if not table.startswith(RESERVED):
             queries.append(_all_rows(reader, table))
     reader.text_factory = lambda text: [text]  # it need not be UTF-8, and differs from a blob
@@ -222,16 +307,10 @@ def _all_rows(reader: sqlite3.Connection, table: str) -> str:
     """Without generated columns, whose expressions can fail."""
 
     def names(pragma: str) -> str:
-        return ", ".join(
-            _quoted(name) for (name,) in reader.execute(f"SELECT name FROM {pragma}(?)", [table])
-        )
+        return ", ".join(quoted(name) for (name,) in reader.execute(f"SELECT name FROM {pragma}(?)", [table]))
 
     key = names("pragma_index_info") or "_rowid_"  # only a table WITHOUT ROWID is an index itself
-    return f"SELECT {key}, {names('pragma_table_info')} FROM {_quoted(table)} ORDER BY {key}"
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
+    return f"SELECT {key}, {names('pragma_table_info')} FROM {quoted(table)} ORDER BY {key}"
 
 
 def _without_rows(result: object) -> object:

@@ -1,21 +1,44 @@
 """Which SQL could make replicas differ or leave its database, and what to do instead. Pure.
 
-These rules decide what a logged entry does, so a change to them is a change of the format.
+These rules decide what a logged entry does, so a change to them is a change of the format. An entry without a
+moment was logged by or beside a host of release 0.5, and keeps its rules. `authorizer.py` has what the others
+may do besides.
 """
 
 from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from multiraft.sqlite.text import unquoted
+
+T = TypeVar("T")
 
 RESERVED: Final = "multiraft_"
 SELECTS_MAX: Final = 1000
-_QUOTED_OR_END: Final = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|--.*|/\*(?s:.*?)(?:\*/|\Z)|;""")
+_UNSAFE_IN_SCHEMA: Final = re.compile(r"""\b(load_extension|fts3_tokenizer)["`\]]?\s*\(""")
+"""Newer versions of SQLite cannot open a database that has these in a table."""
+OR_REPLACE: Final = re.compile(r"\breplace\b(?!\s*\()")
+UPDATE_OR_REPLACE: Final = re.compile(r"\bupdate\s+or\s+replace\b")
+DUMP_ONLY: Final = re.compile(
+    r'(?i)\s*(ANALYZE "?sqlite_(schema|master)|INSERT INTO "?sqlite_stat\d|PRAGMA writable_schema'
+    r"|CREATE TABLE IF NOT EXISTS sqlite_sequence)\b"
+)
+"""What `executescript` leaves out of a dump: statistics are not replicated, and SQLite makes that table."""
+DUMPED_VIRTUAL: Final = re.compile(r"(?i)\s*INSERT INTO sqlite_(schema|master)\b")
 
-CLOCK: Final = "reads the host's clock or time zone: pass the time as a parameter instead"
+UPGRADE: Final = "works only once all hosts are upgraded"
+CLOCK: Final = f"reads the clock, which {UPGRADE}: pass the time as a parameter instead"
+TIME_ZONE: Final = "reads the host's time zone: use UTC, or an offset such as '+2 hours', instead"
+ROLLED_BACK: Final = "ROLLBACK has undone the whole call. To undo a part, use a savepoint instead"
+UNPAIRED: Final = "BEGIN and COMMIT must come in pairs, within one call: use one script or batch instead"
 TRANSACTION: Final = "each call is one transaction: return to commit it, or raise Abort to undo it, instead"
+KEYS_ARE_ON: Final = (
+    f"switching foreign keys off {UPGRADE}, and only in a proposal. "
+    "Wait instead: without that, DROP TABLE deletes the rows that refer to the table"
+)
 OWN_TABLES: Final = f"names with {RESERVED} are reserved: use other tables instead"
 LARGEST_ROWID: Final = "after the rowid 2**63 - 1 SQLite picks random ones: use a smaller key instead"
 
@@ -23,7 +46,7 @@ REFUSED_FUNCTIONS: Final = {
     name: f"{name}() {reason}"
     for names, reason in {
         "current_date current_time current_timestamp": CLOCK,
-        "random randomblob": "differs between replicas: pass the value as a parameter instead",
+        "random randomblob": f"{UPGRADE}: pass the value as a parameter instead",
         "last_insert_rowid": "is state of the connection: use RETURNING or cursor.lastrowid instead",
         "changes total_changes": "is state of the connection: use RETURNING or cursor.rowcount instead",
         "sqlite_version sqlite_source_id sqlite_compileoption_get sqlite_compileoption_used sqlite_offset "
@@ -40,6 +63,18 @@ ARGUMENTS: Final = {
     "fts3_tokenizer": (1, 2),
 }
 """As in SQLite: a schema that gives a function another number of arguments cannot be opened."""
+CLOCK_FUNCTIONS: Final = {
+    "current_date": slice(10),
+    "current_time": slice(11, 19),
+    "current_timestamp": slice(19),
+}
+"""With their parts of a date and time."""
+OF_MOMENT: Final = (*CLOCK_FUNCTIONS, "random", "randomblob")
+COUNTERS: Final = ("last_insert_rowid", "changes")
+"""Each write begins by setting their values, so SQLite's own give the same on all replicas."""
+MODULES: Final = ("fts5", "fts5vocab")
+USES_MODULE: Final = re.compile(rf"""^[^(]*\busing\s+["'`[]?({"|".join(MODULES)})\b""")
+NOW_WORDS: Final = ("now", "subsec", "subsecond")
 TIME_FUNCTIONS: Final = {
     **dict.fromkeys(("date", "time", "datetime", "julianday", "unixepoch", "strftime"), -1),
     "timediff": 2,
@@ -57,13 +92,26 @@ LOCAL_TABLES: Final = ("dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_memstat
 WRITES: Final = (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE)
 DEFINES_TABLE: Final = (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE)
 DEFINES: Final = (*DEFINES_TABLE, sqlite3.SQLITE_CREATE_VIEW, sqlite3.SQLITE_CREATE_TRIGGER)
+MIGRATES: Final = (
+    *(*DEFINES_TABLE, sqlite3.SQLITE_DROP_TABLE, sqlite3.SQLITE_CREATE_VTABLE),
+    *(sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_REINDEX),
+)
+"""Their work grows with the database, and cannot be done in parts."""
+_SELECTS: Final = (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION)
+READS: Final = frozenset((*_SELECTS, sqlite3.SQLITE_RECURSIVE))
+CACHED: Final = frozenset((*_SELECTS, *WRITES, sqlite3.SQLITE_DELETE))
+"""A statement with only these actions may be reused. The limit in a recursion depends on its steps."""
+KEEP_SCHEMA: Final = (
+    CACHED | READS | {sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_PRAGMA}
+)
+FLAGS: Final = ("defer_foreign_keys", "legacy_alter_table")
 REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_TRANSACTION: TRANSACTION,
     sqlite3.SQLITE_SAVEPOINT: TRANSACTION,
     sqlite3.SQLITE_ATTACH: "ATTACH reaches other files: query that range through the cluster instead",
     sqlite3.SQLITE_DETACH: "nothing can be attached: query other ranges through the cluster instead",
     sqlite3.SQLITE_ANALYZE: "ANALYZE can give replicas different query plans: use INDEXED BY instead",
-    sqlite3.SQLITE_CREATE_VTABLE: "virtual tables keep state on the connection: use ordinary tables instead",
+    sqlite3.SQLITE_CREATE_VTABLE: "this virtual table is not replicated: use ordinary tables instead",
 }
 
 
@@ -82,6 +130,8 @@ def action_refusal(sql: str, action: int, first: str, second: str, schema: str |
         return OWN_TABLES
     if action in DEFINES and re.search(r"\b_rowid_\b", sql.lower()):
         return "the name _rowid_ is reserved: use another one instead"
+    if action in DEFINES_TABLE and (found := _UNSAFE_IN_SCHEMA.search(sql.lower())):
+        return REFUSED_FUNCTIONS[found[1]]
     return None
 
 
@@ -92,33 +142,50 @@ def pragma_refusal(name: str, argument: str, *, may_differ: bool) -> str | None:
         return None if may_differ else f"PRAGMA {name} can differ between replicas: use it in a query instead"
     if name in ("foreign_keys", "defer_foreign_keys"):  # the second ends with the transaction
         is_on = argument in ("", "1", "on", "true", "yes")
-        return None if is_on else "foreign keys are always enforced: use defer_foreign_keys = ON instead"
+        return None if is_on else KEYS_ARE_ON
     return f"PRAGMA {name} is not replicated: leave it out, and use a table or user_version instead"
 
 
-def statements(script: str) -> Iterator[str]:
-    start = 0
-    for token in _QUOTED_OR_END.finditer(script):
-        if token[0] == ";" and sqlite3.complete_statement(statement := script[start : token.end()]):
-            yield statement
-            start = token.end()
-    yield script[start:]
+def folded(name: str) -> str:
+    """SQLite ignores the case of names, but only in ASCII."""
+    return name.encode().lower().decode()
+
+
+def is_damage(finding: str) -> bool:
+    """Of `integrity_check`. The other findings are about types, constraints and what was fed to FTS5."""
+    return finding.startswith("***") or ("index" in finding and "FTS5" not in finding)
 
 
 def is_too_deep(sql: str) -> bool:
     """Older versions of SQLite overflow the stack on a long chain of subqueries."""
-    return len(sql) > SELECTS_MAX and _QUOTED_OR_END.sub("", sql).lower().count("select") > SELECTS_MAX
+    return len(sql) > SELECTS_MAX and unquoted(sql, "").count("select") > SELECTS_MAX
 
 
 def concatenates(sql: str) -> bool:
     return bool(re.search(r"(?i)\|\||\b(printf|format|concat|concat_ws)\s*\(", sql))
 
 
+def time_arguments(function: str, arguments: Sequence[T]) -> Sequence[T]:
+    """Of a call of one of the `TIME_FUNCTIONS`, without its format and modifiers."""
+    return arguments if function == "timediff" else arguments[function == "strftime" :][:1]
+
+
 def reads_clock(function: str, arguments: Sequence[object]) -> bool:
-    """Whether this call of one of the `TIME_FUNCTIONS` depends on its host."""
-    words = [*map(_word, arguments[1:] if function == "strftime" else arguments)]
-    times = words if function == "timediff" else words[:1]
-    return not times or bool({"now", "subsec", "subsecond"} & {*times} or {"localtime", "utc"} & {*words})
+    times = time_arguments(function, arguments)
+    return not times or any(_word(each) in NOW_WORDS for each in times)
+
+
+def reads_time_zone(function: str, arguments: Sequence[object]) -> bool:
+    return any(_word(each) in ("localtime", "utc") for each in arguments[function == "strftime" :])
+
+
+def with_now(function: str, arguments: Sequence[object], now: str) -> list[object]:
+    """The arguments of a call that `reads_clock`, with this time wherever they mean the present."""
+    if function == "timediff":
+        return [now if _word(each) in NOW_WORDS else each for each in arguments]
+    at = int(function == "strftime")
+    is_modifier = len(arguments) <= at or _word(arguments[at]) != "now"  # 'subsec' stays as one
+    return [*arguments[:at], now, *arguments[at + (not is_modifier) :]]
 
 
 def _word(value: object) -> str:

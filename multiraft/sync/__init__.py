@@ -87,6 +87,9 @@ def timeout(seconds: float) -> Iterator[None]:
 class BlockingProxy(Proxy):
     """The base of this module's classes."""
 
+    _blocks = True
+    """For `multiraft.sqlite.Tenant`."""
+
     def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
         left_s = drivers.time_left_s()
         return self._portal.block(

@@ -37,12 +37,13 @@ from typing import Any, Final, cast
 import cbor2
 
 from multiraft import counts
+from multiraft.cluster.machine.machines import wants_moments
 from multiraft.database_errors import ABORTED
 from multiraft.groups.contract import LAZY
 from multiraft.host.factory import AnyFactory, takes_data_dir, with_data_dir
 from multiraft.interfaces import Machines, StateMachine
 from multiraft.size_hooks import measured
-from multiraft.testing.receipts import check_receipts, with_tokens
+from multiraft.testing.receipts import check_receipts, with_moments, with_tokens
 from multiraft.testing.starts import Application, Lines, WithoutIds
 from multiraft.testing.threads import check_threads
 from multiraft.types import Entry, GroupId, Index, KeyRange, keyed_entry
@@ -329,6 +330,8 @@ class _Expected:
             )
         if _overrides(machine, "find_receipt") or "find_keyed_receipt" in machine.multiraft_hooks:
             entries = self.entries = with_tokens(entries, keys)
+        if wants_moments(machine):
+            entries = self.entries = with_moments(entries)
         self.splits = _overrides(machine, "check_split")
         self.results: list[Any] = []
         for count in range(len(entries) + 1):

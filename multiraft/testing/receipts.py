@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import cast
 
-from multiraft.cluster.machine.receipts import KeyedEntry, Token, digest_of, stored_receipt
+from multiraft.cluster.machine.receipts import KeyedEntry, TimedEntry, Token, digest_of, stored_receipt
 from multiraft.interfaces import StateMachine
+from multiraft.runtime.moment import Moment
 from multiraft.types import Entry, KeyRange
 
 START_MS = 1_800_000_000_000
@@ -18,6 +20,18 @@ def with_tokens(entries: Sequence[Entry], keys: Sequence[bytes]) -> list[Entry]:
         if at % 4 != 3:
             token = Token(digest_of(b"%d" % at), START_MS + at, START_MS + at + (1 if at % 3 == 1 else 10**9))
             found[at] = KeyedEntry(each.index, each.term, each.data, keys[at] if keys else b"", token)
+    return found
+
+
+def with_moments(entries: Sequence[Entry]) -> list[Entry]:
+    """As a cluster gives them to a `SqliteMachine`."""
+    found: list[Entry] = []
+    for at, each in enumerate(entries):
+        moment = Moment(START_MS + at, digest_of(b"%d" % at))
+        if isinstance(each, KeyedEntry):
+            found.append(KeyedEntry(each.index, each.term, each.data, each.key, each.token, moment))
+        else:
+            found.append(TimedEntry(each.index, each.term, each.data, cast("bytes", each.key), moment))
     return found
 
 

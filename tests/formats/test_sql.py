@@ -1,13 +1,22 @@
 """SQL tenants, their labels and their backups, as recorded by record_sql.py, still work."""
 
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
 import pytest
 
-from multiraft import NoSuchRange, sync
+from multiraft import Abort, NoSuchRange, sync
 from multiraft.label import MACHINES, read_label
 from tests.formats.record_sql import DROPPED, PHASES, TENANTS, order, serving
 from tests.formats.test_releases import WITH_SQL, extract
+from tests.formats.test_rolling import source  # noqa: F401 - a fixture
+from tests.processes.launcher import serve_hosts
+from tests.served.hosts import command, until, wait_ready
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing]
+INSERTS = [f"INSERT INTO t {each}" for each in ("VALUES (1, 1)", "VALUES (random(), 1)", "(v) VALUES (1)")]
 
 
 @pytest.fixture(params=WITH_SQL)
@@ -42,3 +51,34 @@ def test_a_backup_restores(folder):
 def test_labels_name_the_application(folder, directory):
     label = read_label(folder / directory)
     assert (label.layer, label.chosen, label.factories) == (MACHINES, ["shop"], ["tenants:Tenant"])
+
+
+@pytest.mark.parametrize("release", WITH_SQL)
+def test_replicas_stay_equal_during_a_rolling_upgrade(tmp_path, source, release):  # noqa: F811, ARG001
+    def start(host, **env):
+        host.start("--machines=tenants:Tenant", "--groups=0", peers=hosts, cwd=tmp_path, env=env)
+
+    def write_through_each():
+        for host in hosts:
+            with sync.connect_cluster([host.http], direct=False, timeout_s=90) as cluster:
+                cluster.create_range(b"a", b"b")
+                for sql in ("CREATE TABLE t (v, n DEFAULT (changes()))", *INSERTS):
+                    with suppress(Abort):
+                        cluster.propose(b"a", f'["{sql}"]'.encode(), idempotency_key=os.urandom(8))
+                [[count]] = cluster.query(b"a", ["SELECT count() FROM t"])
+        return count
+
+    shutil.copy(Path(__file__).parents[2] / "docs/examples/tenants.py", tmp_path)
+    with serve_hosts(tmp_path, 3) as hosts:
+        for host in hosts:
+            start(host, MULTIRAFT_BUILD="python", PYTHONPATH=str(source))
+        counts = []
+        for host in hosts:
+            wait_ready(*hosts)
+            counts.append(write_through_each())
+            host.stop()
+            start(host)
+        wait_ready(*hosts)
+        assert counts == [3, 6, 9]
+        until(lambda: counts.append(write_through_each()) or counts[-1] - counts[-2] == 3 * len(INSERTS))
+        assert "1 consistent" in command("check", "--no-repair", "--host", hosts[0].http)

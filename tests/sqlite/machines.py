@@ -2,10 +2,15 @@
 
 import sqlite3
 
-from multiraft import Entry
+import pytest
+
+from multiraft import Abort, Entry
+from multiraft.cluster.machine.receipts import TimedEntry
 from multiraft.database_errors import unless_aborted
+from multiraft.runtime.moment import Moment
 from multiraft.sqlite import SqliteMachine
 
+NOW_MS = 1_709_210_096_789  # 2024-02-29 12:34:56.789
 SERIES = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s) "
 
 
@@ -46,3 +51,23 @@ def catching(*statements):
         return errors
 
     return run
+
+
+class Timed(Direct):
+    """Its entries have moments, as in a cluster."""
+
+    def entry(self, request):
+        index = self.applied_index + 1
+        return TimedEntry(index, 1, request, b"", Moment(NOW_MS + 1000 * (index - 1), b"%d" % index))
+
+    def propose(self, request):
+        return unless_aborted(*self.apply([self.entry(request)]))
+
+    def script(self, text):
+        return self.propose(lambda db: db.executescript(text) and None)
+
+    def refuses(self, request, match=None):
+        before = self.state()
+        with pytest.raises(Abort, match=match):
+            self.script(request) if isinstance(request, str) else self.propose(request)
+        assert self.state() == before

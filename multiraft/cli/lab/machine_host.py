@@ -14,7 +14,8 @@ from typing import Any
 from multiraft.cli.lab.aging import Write
 from multiraft.cli.lab.bench_host import Worker, counters, main
 from multiraft.cli.lab.loads import Load
-from multiraft.cluster.machine.machines import guarded, machines_of, pack
+from multiraft.cluster.machine.machines import guarded, machines_of
+from multiraft.cluster.routing.moments import packed, wants_moments
 from multiraft.database_errors import Abort, unless_aborted
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.group import Group
@@ -45,7 +46,8 @@ class _Range:
     def _next(self, data: bytes) -> bytes:
         number = next(self._numbers)
         data = data if self._proposal is None else payload_of(self._proposal, number)
-        return pack(b"%08d/%012d" % (self._group.id, number), data)
+        key = b"%08d/%012d" % (self._group.id, number)
+        return packed(self._group, key, data, timed=wants_moments(self._group))
 
     async def propose(self, data: bytes) -> None:
         try:

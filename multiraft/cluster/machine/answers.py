@@ -3,6 +3,8 @@
 All queries behind one read barrier run together, and an answer's size is known only once it is built. So a
 query that finds the budget and its group's share spent is deferred without running, and submitted again. It
 waits only for answers of its own group, and the oldest deferred query always runs.
+
+A query that says it is slow is deferred likewise, until it has one of the host's `SlowTurns`.
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.groups.machine_pool import SlowTurns
+from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.runtime.shares import Limiter
 
 BUDGET_BYTES: Final = 16 << 20
@@ -44,26 +48,48 @@ _budget = trio.lowlevel.RunVar[_Budget | None]("answers")
 class BudgetedQuery:
     """A request to a `Guarded` machine. The hosts of one event loop share a budget."""
 
-    __slots__ = ("_budget", "_group", "_is_released", "_request", "_size")
+    __slots__ = ("_budget", "_group", "_is_released", "_is_slow", "_request", "_size", "_turns")
 
-    def __init__(self, group: Hashable, request: object) -> None:
+    def __init__(self, group: Hashable, request: object, turns: SlowTurns | None = None) -> None:
         if (budget := _budget.get(None)) is None:
             _budget.set(budget := _Budget())
         self._budget, self._group, self._request = budget, group, request
         self._size, self._is_released = 0, False
+        self._turns, self._is_slow = turns, False
 
     def run(self, query: Callable[[object], object]) -> object:
         """In the machine's thread. Returns the answer or `DEFERRED`."""
         budget = self._budget
         if self._is_released or (budget.held >= BUDGET_BYTES and self._must_wait()):
             return DEFERRED
-        if (size := estimated_bytes(answer := query(self._request))) > SMALL_BYTES:
+        before = ASKER.set(self)
+        try:
+            answer = query(self._request)
+        except Interrupted:
+            return DEFERRED
+        finally:
+            ASKER.reset(before)
+        if (size := estimated_bytes(answer)) > SMALL_BYTES:
             with budget.lock:
                 if not self._is_released:  # its task may have been cancelled meanwhile
                     self._size = size
                     budget.held += size
                     budget.shares.charge(self._group, size)
         return answer
+
+    def wants_answer(self, *, is_slow: bool) -> bool:
+        """Implements `Asker`."""
+        with self._budget.lock:  # or it could take a turn after `release`
+            if self._is_released or not is_slow or self._turns is None:
+                return not self._is_released
+            self._is_slow = True
+            return self._turns.try_take(self)
+
+    async def wait_turn(self) -> None:
+        """Before a deferred query is submitted again."""
+        await trio.lowlevel.checkpoint()
+        if self._is_slow and self._turns is not None:
+            await self._turns.take(self)
 
     def _must_wait(self) -> bool:
         budget = self._budget
@@ -89,6 +115,8 @@ class BudgetedQuery:
             if self._size:
                 self._budget.held -= self._size
                 self._budget.shares.give_back(self._group, self._size)
+        if self._is_slow and self._turns is not None:
+            self._turns.leave(self)
 
 
 def estimated_bytes(value: Any, depth: int = 4) -> int:

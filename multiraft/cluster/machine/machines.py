@@ -14,12 +14,21 @@ import trio
 from multiraft import interfaces
 from multiraft.cluster.machine.answers import BudgetedQuery
 from multiraft.cluster.machine.pages import read_page
-from multiraft.cluster.machine.receipts import KeyedEntry, Lookup, MemoryReceipts, Token, apply_once, find
+from multiraft.cluster.machine.receipts import (
+    KeyedEntry,
+    Lookup,
+    MemoryReceipts,
+    TimedEntry,
+    Token,
+    apply_once,
+    find,
+)
 from multiraft.cluster.model.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.cluster.planning.pace import PLANS_KEPT, Planned
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.groups.contract import captured, restore
 from multiraft.interfaces import MachineFactory, StateMachine
+from multiraft.runtime.moment import Moment
 from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
 from multiraft.types import Entry, GroupId, KeyRange, keyed_entry
@@ -28,6 +37,8 @@ FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
 FORMAT_KEYED: Final = 2
 """Of proposals with an idempotency key."""
+FORMAT_TIMED: Final = 3
+"""Of proposals with a `Moment`, and perhaps an idempotency key."""
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
 
@@ -89,6 +100,7 @@ class NotMine:
 
 NOT_MINE: Final = NotMine()
 _KEYED_START: Final = bytes((LIST << 5 | 3 + len(Token._fields), FORMAT_KEYED))
+_TIMED_STARTS: Final = [bytes((LIST << 5 | 4 + count, FORMAT_TIMED)) for count in (0, len(Token._fields))]
 
 
 def check_format(data: bytes) -> None:
@@ -100,6 +112,16 @@ def check_format(data: bytes) -> None:
 def _check_keyed(data: bytes) -> None:
     if data[:2] != _KEYED_START:
         check_format(data)
+
+
+def _check_timed(data: bytes) -> None:
+    if data[:2] not in _TIMED_STARTS:
+        _check_keyed(data)
+
+
+def wants_moments(machine: StateMachine) -> bool:
+    """Only `SqliteMachine` does. It is no public hook."""
+    return getattr(type(machine), "_multiraft_wants_moments", False)
 
 
 class Directory(StateMachine):
@@ -218,7 +240,9 @@ class Guarded(Divisible):
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = self.__wrapped__ = machine  # the engine looks there for what cannot work
-        self.check_proposal = _check_keyed if machine.check_proposal is None else self._check_proposal
+        self.wants_moments = wants_moments(machine)
+        self._check_format = _check_timed if self.wants_moments else _check_keyed
+        self.check_proposal = self._check_format if machine.check_proposal is None else self._check_proposal
         self.receipts = MemoryReceipts()
         self.blocking = machine.blocking
         self.shares_store = machine.shares_store
@@ -261,8 +285,13 @@ class Guarded(Divisible):
                 own = keyed_entry(entry.index, entry.term, row[2], row[1])
             elif row[0] == FORMAT_KEYED:
                 own, has_tokens = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[3:])), True
+            elif row[0] == FORMAT_TIMED and len(row) == 4:
+                own = TimedEntry(entry.index, entry.term, row[2], row[1], Moment(*row[3]))
+            elif row[0] == FORMAT_TIMED:
+                own = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[4:]), Moment(*row[3]))
+                has_tokens = True
             else:
-                raise LaterVersion(f"a proposal has format {row[0]}, and this one knows up to {FORMAT_KEYED}")
+                raise LaterVersion(f"a proposal has format {row[0]}, and this one knows up to {FORMAT_TIMED}")
             places.append(row[1] in keys)
             if places[-1]:
                 mine.append(own)
@@ -285,14 +314,14 @@ class Guarded(Divisible):
         restore(self.machine, self.receipts.restore(chunks))
 
     def _check_proposal(self, data: bytes) -> None:
-        _check_keyed(data)
+        self._check_format(data)
         assert self.machine.check_proposal is not None
         self.machine.check_proposal(cbor2.loads(data)[2])
 
     def makes_room(self, data: bytes) -> bool:
         """Of what this host takes on a full disk, as it was proposed."""
         format_, _, data = cbor2.loads(data)[:3]
-        return format_ in (FORMAT, FORMAT_KEYED) and self.machine.makes_room(data)
+        return format_ in (FORMAT, FORMAT_KEYED, FORMAT_TIMED) and self.machine.makes_room(data)
 
     def check_split(self, request: bytes) -> None:
         self.machine.check_split(request)
@@ -367,6 +396,10 @@ def guarded(machine: StateMachine) -> StateMachine:
     return Guarded(machine) if isinstance(machine, StateMachine) else machine
 
 
-def pack(key: bytes, data: bytes) -> bytes:
+def pack(key: bytes, data: bytes, token: Token | None = None) -> bytes:
     """A proposal to a program's group."""
-    return cbor2.dumps((FORMAT, key, data))
+    return cbor2.dumps((FORMAT, key, data) if token is None else (FORMAT_KEYED, key, data, *token))
+
+
+def pack_timed(key: bytes, data: bytes, moment: Moment, token: Token | None = None) -> bytes:
+    return cbor2.dumps((FORMAT_TIMED, key, data, (*moment,), *(token or ())))

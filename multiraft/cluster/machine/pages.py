@@ -33,7 +33,8 @@ def _keys_after(group: Group, tail: Tail, index: Index) -> KeyRange:
 
 def _owned(entries: list[Entry], keys: KeyRange) -> Iterator[tuple[Entry, bytes, Token | None]]:
     for entry in entries:
-        _, key, data, *token = cbor2.loads(entry.data)
+        _, key, data, *rest = cbor2.loads(entry.data)
+        token = rest[len(rest) % len(Token._fields) :]  # a moment may come before it
         if key in keys:
             yield Entry(entry.index, entry.term, data), key, Token(*token) if token else None
 

@@ -21,6 +21,7 @@ from multiraft.cbor import sort_sets
 from multiraft.errors import IdempotencyError
 from multiraft.groups.contract import PromiseBroken, results_of
 from multiraft.interfaces import StateMachine
+from multiraft.runtime.moment import Moment
 from multiraft.types import Entry, Index, KeyRange, Receipt
 
 HASH_BYTES: Final = 16
@@ -64,9 +65,18 @@ class Stored(NamedTuple):
 
 
 @attrs.define
+class TimedEntry(Entry):
+    """For a machine that wants moments."""
+
+    key: bytes
+    moment: Moment
+
+
+@attrs.define
 class KeyedEntry(Entry):
     key: bytes
     token: Token
+    moment: Moment | None = None
 
     def receipt(self, result: object) -> Receipt:
         encoded: bytes | str

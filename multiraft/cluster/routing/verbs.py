@@ -10,10 +10,11 @@ import cbor2
 import trio
 
 from multiraft.cluster.machine.answers import DEFERRED, BudgetedQuery
-from multiraft.cluster.machine.machines import DIRECTORY, FORMAT_KEYED, NOT_MINE, Guarded, pack
+from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Guarded
 from multiraft.cluster.machine.receipts import Lookup, Stored, Token, digest_of, would_lose_receipts
 from multiraft.cluster.machine.standing import key_range, stamp
 from multiraft.cluster.model.arguments import raw_idempotency_key
+from multiraft.cluster.routing.moments import packed, takes_moments, wants_moments
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import is_elsewhere
@@ -39,7 +40,8 @@ async def _propose(group: Group, arguments: Any) -> object:
     if _is_elsewhere(group, key):
         await trio.lowlevel.checkpoint()
         return NOT_MINE
-    result = await group.propose(pack(key, data))
+    timed = wants_moments(group) and await takes_moments(group)
+    result = await group.propose(packed(group, key, data, timed=timed))
     if group.membership.sealed:  # a new range may have had the key by the time of the call
         raise OutcomeUnknown(DROPPED)
     return result
@@ -74,10 +76,11 @@ async def _propose_once(group: Group, arguments: Any) -> object:
     if machine.key_range is not None and key not in machine.key_range:
         await trio.lowlevel.checkpoint()
         return NOT_MINE
+    timed = wants_moments(group) and await takes_moments(group)
     token = Token(id_, now_ms, now_ms + keep_ms, group.applied)
     stored: Any = await group.local_query(Lookup(key, token))
     if stored is None:
-        stored = await group.propose(cbor2.dumps((FORMAT_KEYED, key, data, *token)))
+        stored = await group.propose(packed(group, key, data, token, timed=timed))
     else:
         await group.read_barrier()  # to learn of a seal
     if group.membership.sealed:
@@ -103,8 +106,9 @@ async def _propose_many(group: Group, arguments: Any) -> object:
     if _is_elsewhere(group, key):
         await trio.lowlevel.checkpoint()
         return NOT_MINE
+    timed = wants_moments(group) and await takes_moments(group)
     try:
-        results = await group.propose_many([pack(key, each) for each in data])
+        results = await group.propose_many([packed(group, key, each, timed=timed) for each in data])
     except MultiraftError as error:
         if not is_elsewhere(error) or error.done == ():
             raise
@@ -137,13 +141,13 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
 
 
 async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = False) -> object:
-    budgeted = BudgetedQuery(group, request)
+    budgeted = BudgetedQuery(group, request, group.host.pool.slow_turns)
     try:
         answer = await (group.local_query if stale else group.query)(budgeted)
         if answer is DEFERRED:
             async with budgeted.retrying():
                 while answer is DEFERRED:  # it has passed the barrier, so any later state will do
-                    await trio.lowlevel.checkpoint()
+                    await budgeted.wait_turn()
                     answer = NOT_MINE if group.restoring else await group.local_query(budgeted)
         return answer
     finally:

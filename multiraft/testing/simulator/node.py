@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import ContextVar
+from random import Random
 from typing import Any, Final, Protocol, cast
 from unittest.mock import patch
 
@@ -22,6 +23,7 @@ from multiraft.host.host import Host
 from multiraft.host.process import Young
 from multiraft.host.recovery import Recovery
 from multiraft.host.tombstones import Tombstones
+from multiraft.runtime import moment
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
 from multiraft.storage.snapshots import SnapshotFiles
@@ -162,7 +164,7 @@ async def in_simulated_thread(function: Callable[..., Any], *arguments: Any) -> 
 
 @contextmanager
 def without_real_resources() -> Iterator[None]:
-    """Keep the cluster's code away from the real disk and CPU clock."""
+    """Keep the cluster's code away from the real disk, CPU clock and randomness."""
     with (
         patch.object(host_module, "run_in_thread", in_simulated_thread),
         patch.multiple(
@@ -170,6 +172,7 @@ def without_real_resources() -> Iterator[None]:
         ),
         patch.object(health, "thread_time", float),
         patch.object(local_planner, "thread_time", float),
+        patch.object(moment, "new_seed", Random(0).randbytes),
     ):
         yield
 

@@ -1,0 +1,28 @@
+"""Which errors of SQLite are the fault of the SQL, and which are a failure of this replica."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+WRONG_SQL: Final = (
+    *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG),
+    *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT),
+)
+"""Every replica gets these errors. LOCKED and ABORT come from a DROP or pragma while the same call reads."""
+
+SEARCH_INDEX: Final = "an FTS5 table does not match its content: run its 'rebuild' command first"
+
+
+def code_of(error: BaseException) -> int | None:
+    """SQLite's primary result code. None if the error is Python's own."""
+    code = getattr(error, "sqlite_errorcode", None)
+    is_early_savepoint = code == sqlite3.SQLITE_BUSY and "statements in progress" in str(error)
+    if is_early_savepoint or is_search_mismatch(error):
+        return sqlite3.SQLITE_ERROR
+    return None if code is None else code & 0xFF
+
+
+def is_search_mismatch(error: BaseException) -> bool:
+    """FTS5 reports damage if the application has not kept it in step with an external table."""
+    return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_CORRUPT_VTAB

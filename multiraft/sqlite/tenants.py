@@ -1,0 +1,92 @@
+"""`Tenants`, the machine that `Tenant` talks to. docs/client-protocol.md lists its requests."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any, Final, cast
+
+from multiraft import cbor
+from multiraft.database_errors import Abort
+from multiraft.errors import LaterVersion
+from multiraft.sqlite import uploads
+from multiraft.sqlite.connection import Connection
+from multiraft.sqlite.machine import SqliteMachine
+from multiraft.sqlite.uploads import Load, Upload
+from multiraft.types import Entry
+
+HELLO: Final = "multiraft.sqlite:Tenants"
+"""A query, and its own answer. It keeps a `Tenant` from stopping another machine with its proposals."""
+
+
+class Tenants(SqliteMachine):
+    """Serves `Tenant`: `multiraft serve --machines multiraft.sqlite:Tenants --groups 0`."""
+
+    _multiraft_shows_all = True
+
+    def check_proposal(self, data: bytes) -> None:
+        match cbor.loads(data):
+            case ["batch", list()] | ["migrate", int(), str() | [bytes(), int()]]:
+                return
+            case ["part", bytes(), int(), bytes(part)] if part:
+                return
+            case ["load", [bytes(), int()]] | ["cancel", bytes()]:
+                return
+        raise ValueError("this cluster takes only the calls of multiraft.sqlite.Tenant")
+
+    def write(self, db: sqlite3.Connection, entry: Entry) -> object:
+        self._check_range()
+        ours = cast("Connection", db)
+        match cbor.loads(entry.data):
+            case ["batch", statements]:
+                return [_run(db, each) for each in statements]
+            case ["migrate", version, script]:
+                return self._migrate(ours, version, script)
+            case ["part", upload_id, offset, data]:
+                uploads.add_part(ours, upload_id, offset, data)
+            case ["cancel", upload_id]:
+                uploads.remove(ours, upload_id)
+            case ["load", upload]:
+                raise Load(Upload(*upload))
+            case _:
+                raise LaterVersion("a later release has made this proposal")
+        return None
+
+    def read(self, db: sqlite3.Connection, request: Any) -> object:
+        if request == HELLO:
+            return HELLO
+        self._check_range()
+        return _run(db, request)
+
+    def _check_range(self) -> None:
+        if (keys := self.key_range) is not None and keys.end != keys.start + b"\0":
+            raise Abort(
+                "this range has the keys of many tenants, which would share its tables: "
+                "start the cluster with --groups 0, or drop the range"
+            )
+
+    def _migrate(self, db: Connection, version: int, script: str | list[Any]) -> int:
+        current = int(db.own("PRAGMA user_version"))
+        if version > current + 1:
+            raise Abort(f"migration {current + 1} must come first")
+        if not isinstance(script, str):
+            upload = Upload(*script)
+            if upload.size > self.max_bytes:
+                raise Abort("the script has over max_bytes: make a file of it, and load that instead")
+            script = b"".join(uploads.parts(db, upload)).decode(errors="replace") if version > current else ""
+            uploads.remove(db, upload.id)
+        if version <= current:  # another client was first
+            return current
+        setting = f"PRAGMA user_version = {version:d}"
+        db.execute(setting)  # first too, so that the script has the limits of a migration
+        db.executescript(script).execute(setting)
+        return version
+
+
+def _run(db: sqlite3.Connection, statement: Any) -> list[object]:
+    """Returns the fields of a `Result`."""
+    match statement:
+        case [str(sql), parameters]:
+            cursor = db.execute(sql, parameters)
+            columns = [each[0] for each in cursor.description or ()]
+            return [columns, cursor.fetchall(), cursor.rowcount, cursor.lastrowid]
+    raise Abort("a statement must be [sql, parameters]")

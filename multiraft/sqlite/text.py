@@ -1,0 +1,104 @@
+"""Reads as much of SQL's text as the rules need. Pure."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Final
+
+_QUOTED: Final = r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?"""
+_COMMENT: Final = r"--.*|/\*(?s:.*?)(?:\*/|\Z)"
+_QUOTED_OR_END: Final = re.compile(f"{_QUOTED}|{_COMMENT}|;")
+_TOKEN: Final = re.compile(rf"""{_COMMENT}|((?:'[^']*')+|(?:"[^"]*")+|{_QUOTED}|[\w$]+|\S)""")
+_UNISTR: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|\bunistr\(('(?:[^'\\]|''|\\\\|\\u00[01][0-9a-f])*+')\)")
+_ESCAPE: Final = re.compile(r"\\(?:u(....)|\\)")
+_PARAMETER: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\?\d*|[:@#][\w$]+|(?<![\w$])\$[\w$]+)")
+
+
+def statements(script: str) -> Iterator[str]:
+    start = 0
+    for token in _QUOTED_OR_END.finditer(script):
+        if token[0] == ";" and sqlite3.complete_statement(statement := script[start : token.end()]):
+            yield statement
+            start = token.end()
+    yield script[start:]
+
+
+def unquoted(sql: str, filler: str = " ") -> str:
+    """In lower case, without comments, strings and quoted names."""
+    return _QUOTED_OR_END.sub(filler, sql).lower()
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def numbered(sql: str) -> tuple[str, dict[str, int]]:
+    """The statement with `?N` for each named parameter, as SQLite numbers them, and the names' numbers."""
+    numbers: dict[str, int] = {}
+    highest = 0
+
+    def number(found: re.Match[str]) -> str:
+        nonlocal highest
+        if (name := found[1]) is None:
+            return found[0]
+        if name[0] == "?":
+            highest = max(highest, int(name[1:10] or highest + 1))
+            return name
+        if name not in numbers:
+            highest = numbers[name] = highest + 1
+        return f"?{numbers[name]}"
+
+    return _PARAMETER.sub(number, sql), numbers
+
+
+def words(sql: str) -> list[str]:
+    """Its tokens in lower case, and names without their quotes."""
+    return [found[1].lower().strip('"`[]') for found in _TOKEN.finditer(sql) if found[1]]
+
+
+def without_unistr(sql: str) -> str:
+    """Newer shells dump line breaks with `unistr`, which older versions of SQLite lack."""
+
+    def unescaped(found: re.Match[str]) -> str:
+        return (
+            _ESCAPE.sub(lambda code: chr(int(code[1], 16)) if code[1] else "\\", found[1] or "") or found[0]
+        )
+
+    return _UNISTR.sub(unescaped, sql) if "unistr('" in sql else sql
+
+
+def stored_calls(definition: str, functions: frozenset[str]) -> Iterator[tuple[str, list[str]]]:
+    """Calls of these functions whose results SQLite stores: in an index, or in a generated column.
+
+    `definition` is the CREATE statement of a table or index. Yields each name with the text of its arguments.
+    """
+    tokens = [found for found in _TOKEN.finditer(definition) if found[1]]
+    lowered = [found[1].lower() for found in tokens]
+    stored_until = 0
+    if "index" in lowered[1:3] and "(" in lowered:
+        tokens, lowered = tokens[lowered.index("(") :], lowered[lowered.index("(") :]
+        stored_until = len(lowered)
+    for at, word in enumerate(lowered[:-1]):
+        if lowered[at + 1] != "(":
+            continue
+        if word == "as":
+            stored_until = max(stored_until, _separators(lowered, at + 1)[-1])
+        elif at < stored_until and (name := word.strip('"`[]')) in functions:
+            places = _separators(lowered, at + 1)
+            spans = [(start + 1, end - 1) for start, end in pairwise(places)]
+            yield name, [definition[tokens[a].start() : tokens[b].end()] for a, b in spans if a <= b]
+
+
+def _separators(lowered: list[str], opening: int) -> list[int]:
+    """The places of a parenthesis, of the commas directly in it, and of its end."""
+    places, depth = [opening], 0
+    for at in range(opening, len(lowered)):
+        depth += (lowered[at] == "(") - (lowered[at] == ")")
+        if not depth:
+            return [*places, at]
+        if depth == 1 and lowered[at] == ",":
+            places.append(at)
+    return places

@@ -1,0 +1,112 @@
+"""A client's files for `Tenant.dump` and `Tenant.load`. All of this blocks, and none of it needs a host."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from multiraft.backup import groups_in
+from multiraft.database_errors import Abort
+from multiraft.errors import ConfigError, SnapshotInvalid
+from multiraft.host.saved import saved_heads, state_chunks
+from multiraft.runtime import system
+from multiraft.sqlite import rules
+from multiraft.sqlite.connection import PAGE_BYTES
+from multiraft.sqlite.files import APPLICATION_ID
+from multiraft.sqlite.uploads import PARTS, why_unfit
+
+HEADER_BYTES: Final = 100
+UNSAFE: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA secure_delete = OFF;"
+"""For a scratch file."""
+OWN: Final = ("multiraft_state", "multiraft_receipts", PARTS)
+STATISTICS: Final = tuple(f"sqlite_stat{number}" for number in (1, 2, 3, 4))
+
+
+def check_target(path: Path) -> None:
+    """SQLite would apply the journal of the old file to the new one. Raises: OSError."""
+    if path.is_dir():
+        raise IsADirectoryError(f"{path} is a directory: name a file")
+    for journal in (Path(f"{path}-wal"), Path(f"{path}-journal")):
+        if journal.exists():
+            raise FileExistsError(f"{journal} exists, so {path.name} may be in use: dump to another file")
+
+
+def write_dump(snapshot: Path, path: Path) -> None:
+    """Make an ordinary file of a snapshot, which is in a scratch directory beside `path`."""
+    unpacked, compact = snapshot.with_name("unpacked"), snapshot.with_name("compact")
+    _unpack(snapshot, unpacked)
+    snapshot.unlink()
+    with closing(sqlite3.connect(unpacked, isolation_level=None)) as db:
+        _strip(db)
+        db.execute("VACUUM INTO ?", [str(compact)])  # unlike VACUUM, it keeps all rowids
+    with compact.open("rb") as file:
+        system.sync_all(file.fileno())
+    check_target(path)
+    compact.replace(path)
+    system.sync_directory(path.parent)
+
+
+def prepare_load(source: Path, key: bytes, scratch: Path) -> Path:
+    """Check a SQLite file or the tenant in a backup, and return a copy as the hosts take it.
+
+    Raises:
+        Abort: It is damaged, or has what no tenant may have.
+    """
+    copy, readable = scratch / "copy", source
+    try:
+        if source.is_dir():
+            _unpack(_snapshot_in(source, key), readable := scratch / "unpacked")
+        with closing(_read_only(readable)) as db:
+            _check_intact(db)  # of the source: copying might skip a damaged part
+            db.executescript(f"PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE")
+            db.execute("VACUUM INTO ?", [str(copy)])
+        with closing(sqlite3.connect(copy, isolation_level=None)) as db:
+            _strip(db)
+            if (reason := why_unfit(db)) is not None:
+                raise sqlite3.DatabaseError(reason)
+    except (sqlite3.Error, SnapshotInvalid, UnicodeDecodeError) as error:
+        raise Abort(f"{source} cannot be loaded: {error}") from None
+    return copy
+
+
+def _snapshot_in(backup: Path, key: bytes) -> Path:
+    files = groups_in(backup)
+    heads = saved_heads(files)
+    for group, (_, saved) in heads.items():
+        if saved.key_range is not None and (saved.key_range.start, saved.key_range.end) == (key, key + b"\0"):
+            return files[group]
+    damaged = "".join(
+        f", unless it is in the damaged {files[each].name}" for each in [*files.keys() - heads][:1]
+    )
+    raise ConfigError("backup", f"{backup} has no tenant {key.decode()!r}{damaged}")
+
+
+def _unpack(snapshot: Path, path: Path) -> None:
+    with path.open("wb") as file:
+        file.writelines(state_chunks(snapshot))
+
+
+def _read_only(path: Path) -> sqlite3.Connection:
+    if path.stat().st_size < HEADER_BYTES:  # SQLite takes an empty file for an empty database
+        raise sqlite3.DatabaseError("file is not a database")
+    # In WAL mode, even a reader has to create files.
+    is_sealed = not os.access(path.parent, os.W_OK) and not Path(f"{path}-wal").exists()
+    options = "immutable=1" if is_sealed else "mode=ro"
+    return sqlite3.connect(f"{path.absolute().as_uri()}?{options}", uri=True, isolation_level=None)
+
+
+def _check_intact(db: sqlite3.Connection) -> None:
+    db.execute("PRAGMA ignore_check_constraints = ON")
+    for (finding,) in db.execute(f"PRAGMA integrity_check({1 << 30})"):
+        if rules.is_damage(finding):
+            raise sqlite3.DatabaseError(f"it is damaged: {finding:.300}")
+
+
+def _strip(db: sqlite3.Connection) -> None:
+    """Remove a replica's own tables, and statistics, with which replicas could choose different plans."""
+    is_replica = db.execute("PRAGMA application_id").fetchone() == (APPLICATION_ID,)
+    drops = "".join(f"DROP TABLE IF EXISTS {each};" for each in (*STATISTICS, *OWN * is_replica))
+    db.executescript(f"{UNSAFE} {drops} PRAGMA application_id = 0")

@@ -1,0 +1,67 @@
+"""Proposals get a time and a seed only while no host of an earlier release would stop at them."""
+
+import pytest
+import trio
+
+from multiraft.protocols import MOMENTS_PROTOCOL
+from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
+from tests.cluster.test_far_hosts import versions  # noqa: F401 - a fixture
+from tests.ranges.simulated_cluster import simulated
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def telling_machines(monkeypatch):
+    def apply(_, entries):
+        return [getattr(each, "moment", None) is not None for each in entries]
+
+    monkeypatch.setattr(Lists, "_multiraft_wants_moments", True, raising=False)
+    monkeypatch.setattr(Lists, "apply", apply)
+
+
+async def timed(host):
+    cluster = host.node
+    found = [await cluster.propose(b"a", b""), *await cluster.propose_many([(b"a", b"")] * 2)]
+    found.append(await cluster.propose(b"a", b"", idempotency_key=str(trio.current_time())))
+    return {*found}
+
+
+@simulated
+async def test_not_before_the_last_host_is_upgraded(fleet, versions):  # noqa: F811
+    versions["h4:1"] = MOMENTS_PROTOCOL - 1
+    *newer, older = await start(fleet, 4, "auto")
+    assert [await timed(each) for each in newer] == [{False}] * 3
+    del versions[older.address]
+    await restart(older)
+    await trio.sleep(3)
+    assert [await timed(each) for each in newer] == [{True}] * 3
+
+
+@simulated
+async def test_a_host_that_has_met_nobody_waits_to_learn_their_versions(fleet, versions):  # noqa: F811
+    async def propose():
+        found.append(await new.node.propose(b"a", b""))
+
+    versions.update({"h2:1": MOMENTS_PROTOCOL - 1, "h3:1": MOMENTS_PROTOCOL - 1})
+    (new, *_), found = await start(fleet, 3, "auto"), []
+    await new.node.configure(paused=False)
+    await trio.sleep(20)
+    isolate(fleet, new)
+    await restart(new)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(propose)
+        await trio.sleep(0.5)
+        fleet.network.heal()
+    assert found == [False]
+
+
+@simulated
+async def test_a_host_that_stays_down_takes_no_clock_away(fleet):
+    hosts = await start(fleet, 3, "auto")
+    await hosts[0].node.configure(paused=False)
+    await trio.sleep(20)
+    for host in hosts:
+        host.stop(power_lost=True)
+    await revive(*hosts[:2])
+    assert await timed(hosts[0]) == {True}

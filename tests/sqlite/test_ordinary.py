@@ -1,0 +1,279 @@
+"""What entries with a moment may do besides: the clock, randomness, savepoints, scripts and FTS5."""
+
+import sqlite3
+import time
+from contextlib import closing, suppress
+
+import pytest
+
+from multiraft import Abort, Entry
+from multiraft.sqlite import connection, text
+from tests.sqlite import test_sql
+from tests.sqlite.machines import SERIES, Direct, Timed, catching
+
+
+@pytest.mark.parametrize(
+    ("expression", "value"),
+    [
+        ("CURRENT_TIMESTAMP", "2024-02-29 12:34:56"),
+        ("CURRENT_DATE || CURRENT_TIME", "2024-02-2912:34:56"),
+        ("date()", "2024-02-29"),
+        ("date('NOW', '+1 day')", "2024-03-01"),
+        ("strftime('%f')", "56.789"),
+        ("strftime('now %H', 'n' || 'ow', '+2 hours')", "now 14"),
+        ("unixepoch()", 1_709_210_096),
+        ("length(randomblob(5)) || length(randomblob(-1)) || length(randomblob('3'))", "513"),
+        ("random() = random()", 0),
+        ("last_insert_rowid()", 0),
+    ],
+)
+@pytest.mark.parametrize(
+    "script",
+    [
+        "CREATE TABLE t (v); INSERT INTO t VALUES ({})",
+        "CREATE TABLE t (v DEFAULT ({})); INSERT INTO t DEFAULT VALUES",
+        "CREATE TABLE t (v); CREATE VIEW w AS SELECT 1 AS a;"
+        "CREATE TRIGGER r INSTEAD OF DELETE ON w BEGIN INSERT INTO t VALUES ({}); END; DELETE FROM w",
+    ],
+)
+def test_the_clock_and_randomness_are_the_entrys(timed, script, expression, value):
+    timed.script(script.format(expression))
+    assert timed.ask("SELECT v FROM t") == [(value,)]
+
+
+def test_random_values_are_equal_on_replicas_and_differ_between_entries(timed, make):
+    other, sql = make(2, Timed), SERIES + "SELECT random(), randomblob(16) FROM s LIMIT 50"
+    found = [timed.propose(sql) for _ in range(2)]
+    assert [other.propose(sql) for _ in range(2)] == found
+    assert len({value for rows in found for row in rows for value in row}) == 200
+
+
+def test_a_query_has_the_present_time(timed):
+    [(now, is_repeated)] = timed.ask("SELECT unixepoch(), random() = random()")
+    assert (now, is_repeated) == (pytest.approx(time.time(), abs=600), 0)
+
+
+@pytest.mark.parametrize(
+    "sql", ["SELECT changes()", "SELECT last_insert_rowid()", "SELECT date('now', 'utc')"]
+)
+def test_a_query_sees_nothing_of_its_host(timed, sql):
+    timed.propose("SELECT changes()")
+    with pytest.raises(Abort, match="instead"):
+        timed.ask(sql)
+
+
+def test_entries_without_a_moment_keep_their_rules_between_the_others(timed):
+    timed.script("CREATE TABLE t (a DEFAULT (changes())); CREATE TABLE u (a DEFAULT CURRENT_DATE)")
+    for sql in ["INSERT INTO t DEFAULT VALUES", "INSERT INTO u DEFAULT VALUES", "SELECT random()"] * 2:
+        timed.propose(sql)
+        with pytest.raises(Abort, match="instead"):
+            Direct.propose(timed, sql)
+    assert timed.ask("SELECT * FROM t") == [(1,), (1,)]
+
+
+ALLOWED = ("random", "Random", "CURRENT_", "date(", "time('NOW", "strftime", "julianday", "x'6e", "'subsec'")
+ALLOWED += ("SELECT last_", "SELECT changes", "(changes()", "SAVEPOINT", "fts5", "foreign_keys = ")
+
+
+@pytest.mark.parametrize("number", range(len(test_sql.REFUSED + test_sql.WRONG)))
+def test_all_else_stays_refused(timed, number):
+    timed.script("CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE); INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+    request = (test_sql.REFUSED + test_sql.WRONG)[number]
+    if isinstance(request, str) and any(word in request for word in ALLOWED):
+        timed.propose(request)
+    else:
+        timed.refuses(lambda db: timed.read(db, request))
+
+
+def test_counters_and_savepoints(timed):
+    timed.script("CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (7, 0)")
+    timed.script(
+        "INSERT INTO t (v) VALUES (1), (2);"
+        "INSERT INTO t (v) VALUES (last_insert_rowid() || '/' || changes());"
+        "SAVEPOINT a; DELETE FROM t; CREATE TABLE u (v); ROLLBACK TO a; RELEASE a"
+    )
+    assert timed.ask("SELECT v FROM t") == [(0,), (1,), (2,), ("9/2",)]
+    timed.refuses("SAVEPOINT a; DELETE FROM t; RELEASE a; nonsense")
+
+
+def test_begin_and_commit_enclose_a_script(timed):
+    timed.script("BEGIN; CREATE TABLE t (v); COMMIT; BEGIN IMMEDIATE; INSERT INTO t VALUES (1); END")
+    for script in ("BEGIN; DELETE FROM t", "DELETE FROM t; COMMIT", "BEGIN; BEGIN; COMMIT; COMMIT"):
+        timed.refuses(script, "pairs")
+    timed.refuses("BEGIN; DELETE FROM t; COMMIT; nonsense", "syntax")
+
+
+@pytest.mark.parametrize("undo", [lambda db: db.execute("ROLLBACK"), lambda db: db.rollback()])
+def test_a_rollback_is_never_ignored(timed, undo):
+    def write(db):
+        db.executescript("BEGIN; CREATE TABLE t (v)")
+        with suppress(Exception):
+            undo(db)
+        with suppress(Exception):
+            db.execute("COMMIT")
+
+    timed.refuses(write, "ROLLBACK has undone")
+
+
+@pytest.mark.parametrize("prefix", ["", "PRAGMA foreign_keys=OFF;"])
+def test_a_dump_script_runs(timed, prefix):
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(
+            "CREATE TABLE z (id INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE);"
+            "INSERT INTO z VALUES (5, 'a;b');"
+            "CREATE TABLE a (z REFERENCES z); INSERT INTO a VALUES (5); ANALYZE"
+        )
+        script = "\n".join(db.iterdump())
+    timed.script(prefix + script)
+    assert timed.ask("SELECT v FROM a JOIN z ON id = z") == [("a;b",)]
+    timed.refuses("INSERT INTO a VALUES (6)", "FOREIGN KEY")
+
+
+SEARCH = """
+CREATE TABLE notes (id INTEGER PRIMARY KEY, body);
+CREATE VIRTUAL TABLE search USING fts5(body, content=notes, content_rowid=id, tokenize=porter);
+CREATE TRIGGER noted AFTER INSERT ON notes
+BEGIN INSERT INTO search (rowid, body) VALUES (new.id, new.body); END;
+INSERT INTO notes (body) VALUES ('running dogs'), ('cats')"""
+FIND = "SELECT highlight(search, 0, '[', ']') FROM search WHERE search MATCH 'run' ORDER BY rank"
+
+
+def test_full_text_search(timed, make):
+    timed.script(SEARCH)
+    (other := make(2, Timed)).restore(timed.snapshot())
+    assert other.state() == timed.state()
+    assert other.ask(FIND) == timed.propose(FIND) == [("[running] dogs",)]
+    timed.script("ALTER TABLE search RENAME TO old; DROP TABLE old")
+    assert timed.ask("SELECT name FROM sqlite_master WHERE name LIKE 'old%'") == []
+
+
+@pytest.mark.parametrize(
+    "sql", ["DELETE FROM search_config", "DROP TABLE Search_data", "ALTER TABLE search_idx ADD a"]
+)
+def test_the_tables_of_fts5_are_its_own(timed, sql):
+    timed.script(SEARCH)
+    timed.refuses(catching(sql), "belongs to an FTS5 table")
+
+
+def test_a_search_table_that_is_out_of_step_stops_no_replica(timed):
+    timed.script(SEARCH + "; DELETE FROM notes")
+    for call in (timed.ask, timed.propose):
+        with suppress(Abort):  # depending on the version
+            call(FIND)
+    timed.refuses("INSERT INTO search (search, rowid, body) VALUES ('delete', 9, 'a b c d e f')", "rebuild")
+    assert [*timed.snapshot()]
+    timed.script("INSERT INTO search (search) VALUES ('rebuild')")
+    assert timed.ask(FIND) == []
+
+
+NAMES = [("$1, $2", [1, 2]), (":a, :b", (1, 2)), ("?, @x", [1, 2]), (":a, ?1 + /* :c */ :b - 1", [1, 2])]
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+@pytest.mark.parametrize(("marks", "values"), NAMES)
+def test_a_sequence_binds_named_parameters_on_every_python(machine, monkeypatch, is_newer, marks, values):
+    def write(db):
+        db.execute("CREATE TABLE u (a, b, c)")
+        db.execute(sql := f"INSERT INTO u VALUES ({marks}, ':d')", values)
+        db.executemany(sql, [values])
+        db.executemany("INSERT INTO u VALUES (:b, :a, ':d')", [{"a": 2, "b": 1}, (1, 2)])
+
+    if is_newer:
+        monkeypatch.setattr(connection, "_may_have_names", lambda _: True)
+    machine.apply([Entry(2, 1, write)])
+    assert machine.ask("SELECT * FROM u") == [(1, 2, ":d")] * 4
+    assert ":a" not in text.numbered(marks)[0]
+
+
+def test_statements_are_prepared_once(timed, monkeypatch):
+    timed.script("CREATE TABLE t (v)")
+    for _ in range(2):
+        timed.propose(lambda db: db.execute("INSERT INTO t VALUES (?)", [1]).rowcount)
+        found = timed.ask(lambda db: db.execute("SELECT count() FROM t").fetchall())
+        monkeypatch.setattr(connection, "authorize", None)  # SQLite would refuse to prepare
+    assert found == [(2,)]
+
+
+def test_a_cached_statement_does_not_keep_a_pragma_or_a_schema(timed):
+    def delete(db):
+        db.execute("DELETE FROM p")
+        db.execute("INSERT INTO p VALUES (1)")
+
+    def undone(db):
+        db.execute("DROP TRIGGER r")
+        db.execute("INSERT INTO p VALUES (2)")
+        raise Abort
+
+    timed.script(
+        "CREATE TABLE p (id INTEGER PRIMARY KEY); CREATE TABLE c (p REFERENCES p ON DELETE RESTRICT);"
+        "INSERT INTO p VALUES (1); INSERT INTO c VALUES (1); CREATE TABLE u (v);"
+        "CREATE TRIGGER r AFTER INSERT ON p WHEN new.id = 2 "
+        "BEGIN INSERT INTO u (rowid) VALUES (9223372036854775807); END"
+    )
+    timed.propose(lambda db: (db.execute("PRAGMA defer_foreign_keys = ON"), delete(db))[1])
+    timed.refuses(delete, "FOREIGN KEY")
+    timed.refuses(undone)
+    timed.refuses("INSERT INTO p VALUES (2)", "rowid")
+
+
+def test_the_step_limit_is_alike_with_and_without_cached_statements(timed):
+    def count(db):
+        for _ in range(100):
+            db.execute("SELECT count() FROM t a, t b").fetchall()
+            done[-1] += 1
+
+    def attempt(db):
+        done.append(0)
+        count(db)
+
+    done, ends = [], set()
+    timed.script("CREATE TABLE t (v);" + SERIES + "INSERT INTO t SELECT n FROM s LIMIT 280")
+    for before in range(4):
+        timed.close()
+        for _ in range(before):
+            timed.propose(lambda db: db.execute("SELECT count() FROM t a, t b").fetchall())
+        timed.refuses(attempt, "max_steps")
+        ends.add(done[-1])
+    assert len(ends) == 1
+
+
+def test_the_limit_on_growth_is_each_calls_own(timed):
+    timed.max_bytes = 1 << 20
+    timed.script("CREATE TABLE t (v)")
+    for _ in range(5):
+        timed.script("INSERT INTO t VALUES (zeroblob(700000))")
+    timed.refuses("INSERT INTO t VALUES (zeroblob(1100000))", "max_bytes")
+
+
+def test_many_short_statements_cost_a_query_no_more_when_they_are_cached(timed):
+    def count(db):
+        return sum(db.execute("SELECT count() FROM t WHERE v = ?", [n]).fetchone()[0] for n in range(100))
+
+    timed.script("CREATE TABLE t AS " + SERIES + "SELECT n AS v FROM s LIMIT 10000")
+    assert timed.ask(count) == timed.propose(count) == 99
+
+
+def test_a_savepoint_beside_an_unfinished_statement_aborts(timed):
+    def write(db):
+        for _ in db.execute("INSERT INTO t VALUES (1), (2), (3) RETURNING v"):
+            db.execute("SAVEPOINT s")
+
+    timed.script("CREATE TABLE t (v)")
+    timed.refuses(write, "in progress")
+
+
+def test_the_dump_of_a_newer_shell_runs(timed):
+    timed.script(
+        "PRAGMA foreign_keys=OFF; BEGIN; CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v);"
+        r"INSERT INTO t VALUES(1,unistr('a''\u000a\\u000a')),(2,'unistr(''\u000a'')');"
+        "PRAGMA writable_schema=ON; CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);"
+        "DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence VALUES('t',7);"
+        "PRAGMA writable_schema=OFF; COMMIT; INSERT INTO t (v) VALUES (0)"
+    )
+    assert timed.ask("SELECT * FROM t") == [(1, "a'\n\\u000a"), (2, r"unistr('\u000a')"), (8, 0)]
+    timed.refuses("INSERT INTO sqlite_schema VALUES ('table', 'f', 'f', 0, 'CREATE VIRTUAL ...')", "load the")
+
+
+def test_external_content_may_be_named_like_the_own(timed):
+    timed.script("CREATE TABLE f_content (v); CREATE VIRTUAL TABLE f USING fts5(v, content='f_content')")
+    assert timed.propose("INSERT INTO f_content VALUES (1) RETURNING v") == [(1,)]
