@@ -27,6 +27,7 @@ QUICK = {
     "scaleout": ("--hosts", "3", "12"),
     "transactions": (),
     "large": ("--megabytes", "100"),
+    "sql": ("--tenants", "100"),
     "tenants": ("--tenants", "500"),
     "fairness": ("--windows", "1"),
     "idle": ("--seconds", "5"),

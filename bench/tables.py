@@ -19,7 +19,7 @@ Line = dict[str, Any]
 
 def newest(question: str) -> list[Line]:
     """What was recorded last for each row, in the order in which the rows came first."""
-    if question in ("postgres", "contention", "scaling", "aging", "etcd", "scaleout"):
+    if question in ("postgres", "contention", "scaling", "aging", "etcd", "scaleout", "sql"):
         return last_run(question)
     found: dict[str, Line] = {}
     for line in recorded(question):
@@ -246,6 +246,17 @@ def scaleout(lines: Sequence[Line]) -> str:
     return f"![Throughput by hosts](plots/scaleout.svg)\n\n{figures}"
 
 
+def sql(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "workload, tenants",
+        "{workload}, {tenants:,}",
+        postgres_per_second="PostgreSQL, operations/s",
+        per_second="multiraft",
+        ratio="ratio",
+    )
+
+
 def tenants(lines: Sequence[Line]) -> str:
     names = {
         "creates_per_second": "tenants created/s",
@@ -295,6 +306,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "scaleout": scaleout,
     "transactions": transactions,
     "large": large,
+    "sql": sql,
     "tenants": tenants,
     "fairness": fairness,
     "idle": idle,
