@@ -12,11 +12,14 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from threading import Lock, RLock
-from typing import Any
+from typing import Any, Final
 
 import trio
 
 from multiraft.interfaces import Executor, StateMachine
+
+SLOW_QUERY_S: Final = 0.3
+"""A query that has held its thread for so long needs a turn."""
 
 Call = Callable[[], object]
 Done = Callable[[Any, BaseException | None], None]
@@ -50,6 +53,22 @@ class SlowTurns:
         self._holders: set[object] = set()
         self._waiting: dict[object, trio.Event] = {}
         """Empty unless all turns are taken."""
+        self._running_s: dict[Callable[[], None], float] = {}
+
+    def watch(self, on_slow: Callable[[], None], *, is_running: bool) -> None:
+        """In a query's thread. It may be unable to notice by itself that it is slow."""
+        with self._lock:
+            if is_running:
+                self._running_s[on_slow] = 0.0
+            else:
+                del self._running_s[on_slow]
+
+    def tick(self, interval_s: float) -> None:
+        with self._lock:
+            slow = [on_slow for on_slow, ran_s in self._running_s.items() if ran_s >= SLOW_QUERY_S]
+            self._running_s = {on_slow: ran_s + interval_s for on_slow, ran_s in self._running_s.items()}
+        for on_slow in slow:
+            on_slow()
 
     def try_take(self, query: object) -> bool:
         """In any thread."""

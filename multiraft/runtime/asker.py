@@ -1,14 +1,18 @@
-"""Lets a long query in a machine's thread ask whether it should go on."""
+"""Lets a long query in a machine's thread end when its caller has left, or when it has to wait its turn."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final, Protocol
 
 
 class Asker(Protocol):
-    def wants_answer(self, *, is_slow: bool) -> bool:
-        """False if the caller has left, or if the query is slow and has to wait for its turn."""
+    def may_be_slow(self) -> bool:
+        """Whether a query that has turned out to be slow may go on now."""
+
+    def set_interrupt(self, interrupt: Callable[[], None] | None) -> None:
+        """Say how another thread ends the query. That is not called once this has returned with None."""
 
 
 class Interrupted(Exception):

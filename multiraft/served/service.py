@@ -125,7 +125,10 @@ class ClusterService(BaseService):
             case requests.OpenExport(key):
                 return await cluster._open_export(key)
             case requests.ReadExport(address, name, offset):
-                return await cluster._read_export(address, name, offset)
+                try:
+                    return await cluster._read_export(address, name, offset)
+                except MultiraftError as error:  # no other host has it: the client begins anew
+                    raise _final(error) from None
             case Greet():
                 return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
             case Ping():

@@ -26,8 +26,8 @@ PYTHON_STEPS: Final = 100
 """Charged for a statement or a replaced function, whose cost is mostly outside that machine."""
 READ_S: Final = 10.0
 """CPU time for a query. Steps on large values are slow, and only a write has to do without a clock."""
-SLOW_S: Final = 0.02
-"""A query that takes longer needs one of the host's turns for slow ones."""
+SLOW_S: Final = 0.1
+"""A query that takes more CPU time needs one of the host's turns for slow ones."""
 EPOCH: Final = datetime(1970, 1, 1)
 
 
@@ -151,7 +151,7 @@ class Call:
         raise self.failure
 
     def deny(self, error: Exception) -> int:
-        """`fail` for the authorizer, whose exceptions SQLite drops."""
+        """`fail` without an exception, which SQLite drops in the authorizer."""
         self.failure = self.failure or error
         return sqlite3.SQLITE_DENY
 
@@ -178,7 +178,7 @@ class Call:
         self._began_s = self._began_s or now_s
         if now_s > self._began_s + READ_S:
             self.fail(Abort(f"the query takes over {READ_S:.0f} s: use an index or a LIMIT instead"))
-        if (asker := ASKER.get()) and not asker.wants_answer(is_slow=now_s > self._began_s + SLOW_S):
+        if now_s > self._began_s + SLOW_S and (asker := ASKER.get()) and not asker.may_be_slow():
             self.fail(Interrupted())
 
     def now(self) -> str:

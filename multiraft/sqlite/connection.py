@@ -13,6 +13,7 @@ from operator import length_hint
 from typing import Any, Final, NoReturn, Self
 
 from multiraft.database_errors import Abort
+from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.sqlite import hazards, rebuilds, rules, text
 from multiraft.sqlite.authorizer import authorize
 from multiraft.sqlite.call import PYTHON_STEPS, TICK_STEPS, Again, Call, Statement
@@ -126,6 +127,9 @@ class Connection(sqlite3.Connection):
             for name in rules.COUNTERS:
                 self._replace(name)
         self._call, length = call, self.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
+        # A write is never interrupted, as all replicas must end it alike.
+        if asker := call.is_read and ASKER.get():
+            asker.set_interrupt(partial(self._interrupt, call))
         try:
             yield
         except Exception as error:
@@ -133,6 +137,8 @@ class Connection(sqlite3.Connection):
                 call.fail(Abort(str(error)))
             call.fail(error)
         finally:
+            if asker:
+                asker.set_interrupt(None)
             self._call, self.row_factory, self.text_factory = None, None, str
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, length)
             for cursor in call.cursors:
@@ -145,6 +151,11 @@ class Connection(sqlite3.Connection):
             raise call.failure
         if call.has_begun:
             raise Abort(rules.UNPAIRED)
+
+    def _interrupt(self, call: Call) -> None:
+        """In another thread. Between two ticks, steps on large values can take many seconds."""
+        call.deny(Interrupted())
+        super().interrupt()
 
     def _current(self) -> Call:
         if self._call is None:
@@ -283,7 +294,7 @@ class Connection(sqlite3.Connection):
         except (sqlite3.Error, BufferError, OverflowError, TypeError, ValueError) as error:
             code, refusal = code_of(error), call.refusal
             if code == sqlite3.SQLITE_READONLY and call.is_read:
-                refusal = "a query cannot change the database: use a proposal instead"
+                refusal = "a query cannot change the database: use a proposal instead, as `execute` does"
             elif call.failure is not None or code not in (None, *WRONG_SQL):
                 call.fail(error)
             if is_search_mismatch(error):

@@ -40,12 +40,13 @@ PRAGMA wal_autocheckpoint = 256; PRAGMA journal_size_limit = 2097152;
 PRAGMA foreign_keys = ON; PRAGMA recursive_triggers = OFF; PRAGMA trusted_schema = ON;
 """
 NEW_FILE: Final = f"PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE; PRAGMA journal_mode = WAL;"
+RECEIPTS: Final = "multiraft_receipts (id PRIMARY KEY, expires_ms, data)"
 OWN_TABLES: Final = f"""
 BEGIN;
 PRAGMA application_id = {APPLICATION_ID};
 CREATE TABLE multiraft_state (id INTEGER PRIMARY KEY, format, applied_index);
 INSERT INTO multiraft_state VALUES (0, {FORMAT}, 0);
-CREATE TABLE multiraft_receipts (id PRIMARY KEY, expires_ms, data);
+CREATE TABLE IF NOT EXISTS {RECEIPTS};
 CREATE INDEX multiraft_expiry ON multiraft_receipts (expires_ms);
 COMMIT;
 """

@@ -195,10 +195,11 @@ class SqliteMachine(StateMachine):
     def __load(self, entry: Entry, upload: Upload) -> None:
         """In one transaction, so a crash leaves the old database or the new one, each with its own index."""
         with self.__file.connection() as db, self.__file.scratch() as path:
-            new = uploads.assemble(db, upload, path)
+            new, has_receipts = uploads.assemble(db, upload, path)
             try:
                 _begin(new, entry)
-                uploads.copy_receipts(db, new)
+                if not has_receipts:  # or a late repeat of an earlier write would be applied again
+                    uploads.copy_receipts(db, new)
                 _commit(new, entry, None)
                 db.limit_growth(None)
                 new.copy_to(db)

@@ -24,7 +24,15 @@ import cbor2
 import trio
 
 from multiraft.database_errors import Abort
-from multiraft.errors import ConfigError, MultiraftError, ProposalTooLarge
+from multiraft.errors import (
+    ConfigError,
+    HostUnreachable,
+    MultiraftError,
+    NoSuchRange,
+    OutcomeUnknown,
+    ProposalTooLarge,
+    SnapshotUnavailable,
+)
 from multiraft.runtime.threads import run_in_thread
 from multiraft.sqlite import transfer
 from multiraft.sqlite.tenants import HELLO
@@ -35,8 +43,8 @@ R = TypeVar("R")
 
 PART_BYTES: Final = 512 << 10
 PART_BYTES_MIN: Final = 1 << 10
-UPLOADS_MAX: Final = 5
-"""Attempts at one long script, while other clients send others."""
+ATTEMPTS_MAX: Final = 5
+"""At a dump while hosts fail, or at a long script while other clients send theirs."""
 
 Parameters = Sequence[object] | Mapping[str, object]
 IdempotencyKey = bytes | str | UUID | None
@@ -143,17 +151,18 @@ class Tenant:
     @_awaited_or_blocking
     async def dump(self, path: str | os.PathLike[str]) -> None:
         """Write it as of one moment to an ordinary SQLite file, which replaces `path` once it is complete."""
-        target = Path(path)
+        target = await self._in_thread(Path(path).absolute)
         await self._in_thread(transfer.check_target, target)
         await self._greet()
         async with self._scratch(target.parent) as scratch:
-            export = await self._ask(self._cluster._open_export, self._key)
-            with (snapshot := scratch / "snapshot").open("wb") as file:
-                while (offset := file.tell()) < export["bytes"]:
-                    part = await self._ask(
-                        self._cluster._read_export, export["address"], export["name"], offset
-                    )
-                    await self._in_thread(file.write, part)
+            snapshot = scratch / "snapshot"
+            for attempts_left in reversed(range(ATTEMPTS_MAX)):
+                try:
+                    await self._download(snapshot)
+                    break
+                except (HostUnreachable, OutcomeUnknown, SnapshotUnavailable):  # another replica takes over
+                    if not attempts_left:
+                        raise
             await self._in_thread(transfer.write_dump, snapshot, target)
 
     @_awaited_or_blocking
@@ -163,7 +172,7 @@ class Tenant:
         `path` is a SQLite file, or the directory of a `multiraft backup`. From that, a tenant that was
         dropped is created again.
         """
-        source = Path(path)
+        source = await self._in_thread(Path(path).absolute)
         async with self._scratch(None) as scratch:
             copy = await self._in_thread(transfer.prepare_load, source, self._key, scratch)
             if await self._in_thread(source.is_dir):
@@ -174,8 +183,11 @@ class Tenant:
     # --- what those are made of -------------------------------------------------------------------
 
     async def _ask(self, call: Callable[..., Any], *args: object, **options: object) -> Any:
-        answer = call(*args, **options)
-        return answer if self._blocks else await answer
+        try:
+            answer = call(*args, **options)
+            return answer if self._blocks else await answer
+        except NoSuchRange:
+            raise NoSuchRange(f"there is no tenant {self.name!r}: see Tenant.create") from None
 
     async def _in_thread(self, function: Callable[..., R], *args: object) -> R:
         if self._blocks:
@@ -231,6 +243,13 @@ class Tenant:
         """With a key of its own, so that it survives a failover."""
         return await self._propose([*request], os.urandom(16))
 
+    async def _download(self, snapshot: Path) -> None:
+        export = await self._ask(self._cluster._open_export, self._key)
+        with await self._in_thread(snapshot.open, "wb") as file:
+            while (offset := file.tell()) < export["bytes"]:
+                part = await self._ask(self._cluster._read_export, export["address"], export["name"], offset)
+                await self._in_thread(file.write, part)
+
     async def _version(self) -> int:
         [(version,)] = (await self._query("PRAGMA user_version")).rows
         if version < 0:
@@ -241,7 +260,7 @@ class Tenant:
         if len(data := script.encode()) < PART_BYTES:
             with suppress(ProposalTooLarge):
                 return await self._propose_once("migrate", version, script)
-        for _ in range(UPLOADS_MAX):
+        for _ in range(ATTEMPTS_MAX):
             try:
                 return await self._upload(BytesIO(data), "migrate", version)
             except Abort as error:  # another client may have run this script, and so removed its parts
@@ -283,6 +302,8 @@ def _statement(sql: str, parameters: Parameters = ()) -> list[object]:
 
 def _value(value: object) -> object:
     """As sqlite3 would store it."""
+    if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
+        raise Abort("a parameter is too large for an INTEGER of SQLite")
     if value is None or isinstance(value, (int, float, str, bytes)):
         return value
     if isinstance(value, (bytearray, memoryview)):

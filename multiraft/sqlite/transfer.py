@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from multiraft.backup import groups_in
+from multiraft.backup import BackupIndex, groups_in, read_index
 from multiraft.database_errors import Abort
 from multiraft.errors import ConfigError, SnapshotInvalid
 from multiraft.host.saved import saved_heads, state_chunks
@@ -21,12 +22,13 @@ from multiraft.sqlite.uploads import PARTS, why_unfit
 HEADER_BYTES: Final = 100
 UNSAFE: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA secure_delete = OFF;"
 """For a scratch file."""
-OWN: Final = ("multiraft_state", "multiraft_receipts", PARTS)
 STATISTICS: Final = tuple(f"sqlite_stat{number}" for number in (1, 2, 3, 4))
 
 
 def check_target(path: Path) -> None:
     """SQLite would apply the journal of the old file to the new one. Raises: OSError."""
+    if not path.parent.is_dir():
+        raise FileNotFoundError(f"there is no directory {path.parent}")
     if path.is_dir():
         raise IsADirectoryError(f"{path} is a directory: name a file")
     for journal in (Path(f"{path}-wal"), Path(f"{path}-journal")):
@@ -40,11 +42,13 @@ def write_dump(snapshot: Path, path: Path) -> None:
     _unpack(snapshot, unpacked)
     snapshot.unlink()
     with closing(sqlite3.connect(unpacked, isolation_level=None)) as db:
-        _strip(db)
-        db.execute("VACUUM INTO ?", [str(compact)])  # unlike VACUUM, it keeps all rowids
+        _strip(db, keeps_receipts=False)
+        _copy(db, compact)
     with compact.open("rb") as file:
         system.sync_all(file.fileno())
     check_target(path)
+    if path.exists():
+        shutil.copymode(path, compact)
     compact.replace(path)
     system.sync_directory(path.parent)
 
@@ -59,12 +63,13 @@ def prepare_load(source: Path, key: bytes, scratch: Path) -> Path:
     try:
         if source.is_dir():
             _unpack(_snapshot_in(source, key), readable := scratch / "unpacked")
-        with closing(_read_only(readable)) as db:
-            _check_intact(db)  # of the source: copying might skip a damaged part
+        with closing(_opened(readable)) as db:
+            _check_intact(db, readable)  # of the source: copying might skip a damaged part
             db.executescript(f"PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE")
-            db.execute("VACUUM INTO ?", [str(copy)])
+            _copy(db, copy)
         with closing(sqlite3.connect(copy, isolation_level=None)) as db:
-            _strip(db)
+            # The writes since a backup are gone, so their idempotency keys must work again.
+            _strip(db, keeps_receipts=readable != source)
             if (reason := why_unfit(db)) is not None:
                 raise sqlite3.DatabaseError(reason)
     except (sqlite3.Error, SnapshotInvalid, UnicodeDecodeError) as error:
@@ -78,10 +83,9 @@ def _snapshot_in(backup: Path, key: bytes) -> Path:
     for group, (_, saved) in heads.items():
         if saved.key_range is not None and (saved.key_range.start, saved.key_range.end) == (key, key + b"\0"):
             return files[group]
-    damaged = "".join(
-        f", unless it is in the damaged {files[each].name}" for each in [*files.keys() - heads][:1]
-    )
-    raise ConfigError("backup", f"{backup} has no tenant {key.decode()!r}{damaged}")
+    unreadable = (files.keys() | (read_index(backup) or BackupIndex()).groups) - heads.keys()
+    unless = f", unless it is in the missing or damaged {min(unreadable)}.snap" if unreadable else ""
+    raise ConfigError("backup", f"{backup} has no tenant {key.decode()!r}{unless}")
 
 
 def _unpack(snapshot: Path, path: Path) -> None:
@@ -89,24 +93,40 @@ def _unpack(snapshot: Path, path: Path) -> None:
         file.writelines(state_chunks(snapshot))
 
 
-def _read_only(path: Path) -> sqlite3.Connection:
+def _opened(path: Path) -> sqlite3.Connection:
     if path.stat().st_size < HEADER_BYTES:  # SQLite takes an empty file for an empty database
         raise sqlite3.DatabaseError("file is not a database")
-    # In WAL mode, even a reader has to create files.
-    is_sealed = not os.access(path.parent, os.W_OK) and not Path(f"{path}-wal").exists()
-    options = "immutable=1" if is_sealed else "mode=ro"
-    return sqlite3.connect(f"{path.absolute().as_uri()}?{options}", uri=True, isolation_level=None)
+    # In WAL mode even a reader creates files, and only a writer removes them again.
+    if Path(f"{path}-wal").exists():
+        options = "mode=ro"
+    else:
+        options = "mode=rw" if os.access(path.parent, os.W_OK) else "immutable=1"
+    return sqlite3.connect(f"{path.as_uri()}?{options}", uri=True, isolation_level=None)
 
 
-def _check_intact(db: sqlite3.Connection) -> None:
+def _check_intact(db: sqlite3.Connection, path: Path) -> None:
     db.execute("PRAGMA ignore_check_constraints = ON")
     for (finding,) in db.execute(f"PRAGMA integrity_check({1 << 30})"):
         if rules.is_damage(finding):
             raise sqlite3.DatabaseError(f"it is damaged: {finding:.300}")
+    [(page_bytes,)] = db.execute("PRAGMA page_size")
+    if path.stat().st_size % page_bytes:  # SQLite would read zeros for the rest
+        raise sqlite3.DatabaseError("it is truncated")
 
 
-def _strip(db: sqlite3.Connection) -> None:
+def _copy(db: sqlite3.Connection, path: Path) -> None:
+    """Unlike VACUUM, this keeps all rowids."""
+    db.execute("VACUUM INTO CAST(? AS TEXT)", [os.fsencode(path)])
+    with closing(sqlite3.connect(path)) as copy:
+        names = "SELECT name FROM sqlite_master"
+        if lost := {*db.execute(names)} - {*copy.execute(names)}:
+            raise sqlite3.DatabaseError(f"SQLite cannot copy {min(lost)[0]}: was its definition edited?")
+
+
+def _strip(db: sqlite3.Connection, *, keeps_receipts: bool) -> None:
     """Remove a replica's own tables, and statistics, with which replicas could choose different plans."""
-    is_replica = db.execute("PRAGMA application_id").fetchone() == (APPLICATION_ID,)
-    drops = "".join(f"DROP TABLE IF EXISTS {each};" for each in (*STATISTICS, *OWN * is_replica))
-    db.executescript(f"{UNSAFE} {drops} PRAGMA application_id = 0")
+    db.executescript(UNSAFE + "".join(f"DROP TABLE IF EXISTS {each};" for each in STATISTICS))
+    if db.execute("PRAGMA application_id").fetchone() == (APPLICATION_ID,):
+        receipts = "DROP INDEX multiraft_expiry" if keeps_receipts else "DROP TABLE multiraft_receipts"
+        db.executescript(f"DROP TABLE multiraft_state; DROP TABLE IF EXISTS {PARTS}; {receipts}")
+    db.execute("PRAGMA application_id = 0")

@@ -19,7 +19,7 @@ from multiraft.errors import StorageFailed
 from multiraft.sqlite import rules
 from multiraft.sqlite.codes import WRONG_SQL, code_of
 from multiraft.sqlite.connection import PAGE_BYTES, Connection
-from multiraft.sqlite.files import OWN_TABLES, check_pages
+from multiraft.sqlite.files import OWN_TABLES, RECEIPTS, check_pages
 
 PARTS: Final = "multiraft_upload"
 INTERRUPTED: Final = "another load or migration of this tenant came in between: try again"
@@ -76,8 +76,11 @@ def parts(db: Connection, upload: Upload) -> Iterator[bytes]:
         raise StorageFailed("the parts of an upload are damaged in this replica")
 
 
-def assemble(db: Connection, upload: Upload, path: str) -> Connection:
-    """Write the uploaded database to `path`, with our tables and the receipts of `db`. Raises: Abort."""
+def assemble(db: Connection, upload: Upload, path: str) -> tuple[Connection, bool]:
+    """Write the uploaded database to `path`, with our tables. Raises: Abort.
+
+    Also returns whether it has brought receipts, as one from a backup does.
+    """
     with open(path, "wb") as file:
         file.writelines(parts(db, upload))
     with ExitStack() as on_error, _as_refusal():
@@ -85,10 +88,13 @@ def assemble(db: Connection, upload: Upload, path: str) -> Connection:
             if (reason := why_unfit(reader)) is not None:
                 raise Abort(f"the file cannot be loaded: {reason}")
             check_pages(reader, "it")
+            has_receipts = reader.execute(
+                "SELECT 1 FROM sqlite_master WHERE name = 'multiraft_receipts'"
+            ).fetchall()
         on_error.callback((new := Connection(path)).release)
         new.own_script(f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; {OWN_TABLES}")
         on_error.pop_all()
-    return new
+    return new, bool(has_receipts)
 
 
 @contextmanager
@@ -117,6 +123,8 @@ def why_unfit(reader: sqlite3.Connection) -> str | None:
     for name, sql, is_virtual in reader.execute(
         "SELECT name, lower(sql), type = 'table' AND NOT rootpage FROM sqlite_master WHERE sql NOT NULL"
     ):
+        if sql == f"create table {RECEIPTS.lower()}":
+            continue
         if is_virtual and not rules.USES_MODULE.search(sql):
             return f"{name} is a virtual table other than FTS5: drop it first"
         if refusal := rules.action_refusal(sql, sqlite3.SQLITE_CREATE_TABLE, name.lower(), "", None):

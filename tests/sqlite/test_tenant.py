@@ -17,7 +17,7 @@ from multiraft.cluster import ClusterConfig, connect_cluster
 from multiraft.sqlite import Result, Tenant, Tenants
 from multiraft.testing import check_cluster, check_machine
 from tests.processes.launcher import serve_hosts
-from tests.served.hosts import command, start_all
+from tests.served.hosts import command, start_all, wait_ready
 from tests.sqlite.machines import SERIES
 
 pytestmark = pytest.mark.slow
@@ -132,12 +132,16 @@ def test_a_file_is_loaded_and_dumped(cluster, tmp_path, options):
             assert after.execute(sql).fetchall() == before.execute(sql).fetchall()
     rebuild = f"{SCRIPTS[0].replace('notes', 'n')}; INSERT INTO n SELECT * FROM notes; DROP TABLE notes;"
     assert db.migrate([*SCRIPTS[:1], rebuild + "ALTER TABLE n RENAME TO notes"]) == 2  # despite the orphan
-    assert not [*tmp_path.glob(".multiraft*"), *tmp_path.glob("host/sqlite/*incoming")]
+    assert not [
+        *tmp_path.glob(".multiraft*"),
+        *tmp_path.glob("in.sqlite-*"),
+        *tmp_path.glob("host/sqlite/*incoming"),
+    ]
 
 
 def test_a_bad_file_leaves_the_old_database(cluster, tmp_path):
     db, data = shop(cluster), write_file(tmp_path / "good").read_bytes()
-    bad = [b"", b"SELECT 1;" * 99, data[:-5000], data[:40_000] + bytes(9000) + data[49_000:]]
+    bad = [b"", b"SELECT 1;" * 99, data[:-5000], data[:-1], data[:40_000] + bytes(9000) + data[49_000:]]
     bad.append(data.replace(b"<77>", b"<00>", 1))  # a row no longer matches its index
     for script in (
         "PRAGMA encoding = 'UTF-16'",
@@ -151,7 +155,7 @@ def test_a_bad_file_leaves_the_old_database(cluster, tmp_path):
             db.load(tmp_path / "bad")
     with pytest.raises(FileNotFoundError):
         db.load(tmp_path / "missing")
-    for each in bad[1:4] + bad[5:]:  # from a client that has checked nothing
+    for each in bad[1:3] + bad[4:5] + bad[6:]:  # from a client that has checked nothing
         with pytest.raises(Abort, match="cannot be loaded"):
             db._upload(io.BytesIO(each), "load").send(None)
     assert db.query(BODIES).rows == [("old",)]
@@ -204,7 +208,8 @@ def test_the_largest_proposal_of_an_earlier_release_still_fits(cluster):
     assert cluster.propose(b"acme", request)[0][1] == [[99_950]]
 
 
-def test_slow_queries_leave_a_thread_and_end_with_their_callers(tmp_path, monkeypatch):
+@pytest.mark.parametrize("tick_steps", [100_000, 1 << 30], ids=["quick steps", "slow steps"])
+def test_slow_queries_leave_a_thread_and_end_with_their_callers(tmp_path, monkeypatch, tick_steps):
     class Watched(Tenants):
         max_steps = 1 << 60
 
@@ -232,6 +237,7 @@ def test_slow_queries_leave_a_thread_and_end_with_their_callers(tmp_path, monkey
             ]
 
     running = set()
+    monkeypatch.setattr("multiraft.sqlite.connection.TICK_STEPS", tick_steps)
     monkeypatch.setattr("multiraft.sqlite.call.READ_S", 1e9)
     with embedded(tmp_path, Watched) as cluster:
         for number in range(7):
@@ -250,11 +256,26 @@ def test_all_clients_a_failover_and_a_backup(tmp_path):
             await db.dump(tmp_path / name)
             assert (await db.query(BODIES)).rows == [(name,)]
 
+    def dump_while_its_host_dies(cluster):
+        def read_export(address, *rest):
+            if not killed:
+                killed.extend(host for host in hosts if host.address == address)
+                killed[0].kill()
+            return original(address, *rest)
+
+        killed, original, cluster._read_export = [], cluster._read_export, read_export
+        (db := Tenant(cluster, "trio")).dump(tmp_path / "trio")
+        db.execute("UPDATE notes SET token = 1", idempotency_key="before")
+        killed[0].start("--machines=multiraft.sqlite:Tenants", "--groups=0", peers=hosts)
+        wait_ready(*hosts)
+
     source = write_file(tmp_path / "in")
     with serve_hosts(tmp_path, 3) as hosts:
         addresses = start_all(hosts, "--machines=multiraft.sqlite:Tenants", "--groups=0")
         trio.run(use, connect_cluster, "trio")
         asyncio.run(use(aio.connect_cluster, "asyncio"))
+        with sync.connect_cluster(addresses) as cluster:
+            dump_while_its_host_dies(cluster)
         command("check", "--no-repair", "--host", addresses[0])
         command("backup", tmp_path / "monday", "--host", addresses[0])
         for host in hosts:
@@ -263,9 +284,13 @@ def test_all_clients_a_failover_and_a_backup(tmp_path):
             host.start("--machines=multiraft.sqlite:Tenants", "--groups=0", peers=hosts)
         with sync.connect_cluster(addresses[:2]) as cluster:
             (db := Tenant(cluster, "trio")).execute(INSERT, ["later"], idempotency_key="k")
-            db.drop()
-            db.load(tmp_path / "monday")
-            assert db.query(BODIES).rows == [("trio",)]
+            for lose in (int, db.drop):
+                lose()
+                db.load(tmp_path / "monday")
+                assert db.query(BODIES).rows == [("trio",)]
+                db.execute(INSERT, ["later"], idempotency_key="k")
+                db.execute("UPDATE notes SET token = 1", idempotency_key="before")
+                assert db.query("SELECT token = 1 FROM notes").rows == [(1,), (0,)]
             db.load(tmp_path / "asyncio")
             assert db.query(BODIES).rows == [("asyncio",)]
             with pytest.raises(ConfigError, match="no tenant 'other'"):

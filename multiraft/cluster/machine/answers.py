@@ -48,7 +48,7 @@ _budget = trio.lowlevel.RunVar[_Budget | None]("answers")
 class BudgetedQuery:
     """A request to a `Guarded` machine. The hosts of one event loop share a budget."""
 
-    __slots__ = ("_budget", "_group", "_is_released", "_is_slow", "_request", "_size", "_turns")
+    __slots__ = ("_budget", "_group", "_interrupt", "_is_released", "_is_slow", "_request", "_size", "_turns")
 
     def __init__(self, group: Hashable, request: object, turns: SlowTurns | None = None) -> None:
         if (budget := _budget.get(None)) is None:
@@ -56,6 +56,7 @@ class BudgetedQuery:
         self._budget, self._group, self._request = budget, group, request
         self._size, self._is_released = 0, False
         self._turns, self._is_slow = turns, False
+        self._interrupt: Callable[[], None] | None = None
 
     def run(self, query: Callable[[object], object]) -> object:
         """In the machine's thread. Returns the answer or `DEFERRED`."""
@@ -77,13 +78,28 @@ class BudgetedQuery:
                     budget.shares.charge(self._group, size)
         return answer
 
-    def wants_answer(self, *, is_slow: bool) -> bool:
+    def may_be_slow(self) -> bool:
         """Implements `Asker`."""
         with self._budget.lock:  # or it could take a turn after `release`
-            if self._is_released or not is_slow or self._turns is None:
-                return not self._is_released
-            self._is_slow = True
-            return self._turns.try_take(self)
+            return self._takes_turn()
+
+    def _takes_turn(self) -> bool:
+        if self._is_released or self._turns is None:
+            return not self._is_released
+        self._is_slow = True
+        return self._turns.try_take(self)
+
+    def set_interrupt(self, interrupt: Callable[[], None] | None) -> None:
+        """Implements `Asker`."""
+        with self._budget.lock:
+            self._interrupt = interrupt
+        if self._turns is not None:
+            self._turns.watch(self._interrupt_unless_wanted, is_running=interrupt is not None)
+
+    def _interrupt_unless_wanted(self) -> None:
+        with self._budget.lock:  # or it could hit the machine's next call
+            if self._interrupt is not None and not self._takes_turn():
+                self._interrupt()
 
     async def wait_turn(self) -> None:
         """Before a deferred query is submitted again."""
@@ -112,6 +128,8 @@ class BudgetedQuery:
     def release(self) -> None:
         with self._budget.lock:
             self._is_released = True
+            if self._interrupt is not None:
+                self._interrupt()
             if self._size:
                 self._budget.held -= self._size
                 self._budget.shares.give_back(self._group, self._size)
