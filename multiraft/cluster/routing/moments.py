@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from multiraft.cluster.machine.machines import DIRECTORY, pack, pack_timed
+from multiraft.cluster.machine.machines import DIRECTORY, Guarded, pack, pack_timed
 from multiraft.cluster.machine.receipts import Token
 from multiraft.groups.group import Group
 from multiraft.protocols import MOMENTS_PROTOCOL
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def wants_moments(group: Group) -> bool:
-    return group.failed is None and getattr(group.machine, "wants_moments", False)
+    return group.failed is None and isinstance(group.machine, Guarded) and group.machine.wants_moments
 
 
 async def takes_moments(group: Group) -> bool:
