@@ -221,7 +221,7 @@ class Connection(sqlite3.Connection):
         if statement.prepared is None:
             prepared = super().__call__(sql)
             statement.prepared, statement.is_prepared = prepared, True
-            if call.has_new_rules and not call.is_read:
+            if not call.is_read:
                 self._check(self._before_write, call, statement)
         return statement.prepared
 
@@ -238,6 +238,8 @@ class Connection(sqlite3.Connection):
             raise Abort(f"{min(parts)} belongs to an FTS5 table: change that one instead")
         if not call.modes.is_exact and any(_is_command(statement, each) for each in self.schema.virtual):
             raise Again(is_exact=True)
+        if not call.has_new_rules:  # no log of an earlier release has virtual tables
+            return
         is_migration = statement.sets_version or not statement.actions.isdisjoint(rules.MIGRATES)
         if is_migration and not call.growth_bytes:
             size = self.own("PRAGMA page_count") * PAGE_BYTES
