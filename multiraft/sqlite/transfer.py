@@ -41,7 +41,7 @@ def write_dump(snapshot: Path, path: Path) -> None:
     unpacked, compact = snapshot.with_name("unpacked"), snapshot.with_name("compact")
     _unpack(snapshot, unpacked)
     snapshot.unlink()
-    with closing(sqlite3.connect(unpacked, isolation_level=None)) as db:
+    with closing(sqlite3.connect(unpacked.as_uri(), uri=True, isolation_level=None)) as db:
         _strip(db, keeps_receipts=False)
         _copy(db, compact)
     with compact.open("rb") as file:
@@ -115,8 +115,8 @@ def _check_intact(db: sqlite3.Connection, path: Path) -> None:
 
 
 def _copy(db: sqlite3.Connection, path: Path) -> None:
-    """Unlike VACUUM, this keeps all rowids."""
-    db.execute("VACUUM INTO CAST(? AS TEXT)", [os.fsencode(path)])
+    """Unlike VACUUM, this keeps all rowids. `db` must take URIs, which can name any path."""
+    db.execute("VACUUM INTO ?", [path.as_uri()])
     with closing(sqlite3.connect(path)) as copy:
         names = "SELECT name FROM sqlite_master"
         if lost := {*db.execute(names)} - {*copy.execute(names)}:

@@ -153,6 +153,11 @@ def test_a_bad_file_leaves_the_old_database(cluster, tmp_path):
         (tmp_path / "bad").write_bytes(each)
         with pytest.raises(Abort, match="cannot be loaded"):
             db.load(tmp_path / "bad")
+    with pytest.raises(Abort, match="its text is UTF-16"):
+        db.load(write_file(tmp_path / "wide", "PRAGMA encoding = 'UTF-16'"))
+    (odd := tmp_path / "file:a?b %41\udcff").mkdir()
+    db.dump(odd / "out")
+    db.load(odd / "out")
     with pytest.raises(FileNotFoundError):
         db.load(tmp_path / "missing")
     for each in bad[1:3] + bad[4:5] + bad[6:]:  # from a client that has checked nothing
