@@ -28,7 +28,9 @@ def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
     if not call.modes.keys_off:
         raise Again(keys_off=True)
     tables = {each.table for each in schema.definitions if each.kind == "table" and not each.is_virtual}
-    others = tables - children - schema.search_parts - {table}
+    others = tables - schema.search_parts - {table}
+    if table not in children:  # otherwise its copy refers to it too
+        others -= children
     call.rebuild.has_copy |= table in call.rebuild.copied or any(
         _is_copy(rows, each, table) for each in others
     )

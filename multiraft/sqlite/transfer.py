@@ -44,7 +44,7 @@ def write_dump(snapshot: Path, path: Path) -> None:
     with closing(sqlite3.connect(unpacked.as_uri(), uri=True, isolation_level=None)) as db:
         _strip(db, keeps_receipts=False)
         _copy(db, compact)
-    with compact.open("rb") as file:
+    with compact.open("rb") as file:  # first, or a power cut could leave neither this dump nor the last
         system.sync_all(file.fileno())
     check_target(path)
     if path.exists():

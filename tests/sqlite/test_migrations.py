@@ -146,3 +146,12 @@ def test_an_endless_migration_aborts(large, monkeypatch, quick_s):
     monkeypatch.setattr("multiraft.sqlite.machine.QUICK_S", quick_s)
     large.refuses("CREATE TABLE w (v);" + SERIES + "INSERT INTO w SELECT zeroblob(9000) FROM s", "max_bytes")
     large.refuses("INSERT INTO t (v) VALUES (zeroblob(500000))", "max_bytes")
+
+
+def test_the_copy_of_a_table_that_refers_to_itself_is_kept_between_calls(timed):
+    columns = "(id INTEGER PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE)"
+    timed.script(f"CREATE TABLE tree {columns}; INSERT INTO tree VALUES (1, NULL), (2, 1)")
+    timed.script(f"CREATE TABLE tmp {columns}; INSERT INTO tmp SELECT * FROM tree")
+    timed.refuses("DROP TABLE tree", "all in one call")
+    timed.script("DROP TABLE tree; ALTER TABLE tmp RENAME TO tree")
+    assert timed.ask("SELECT * FROM tree") == [(1, None), (2, 1)]
