@@ -91,8 +91,8 @@ async def test_many_proposals_keep_their_order(tmp_path: Path) -> None:
     async with cluster(tmp_path) as hosts:
         groups = await create(hosts, 7)
         batch = [b"%d" % each for each in range(500)]
-        for group in groups:
-            before = len(journal(leader_of(groups)).entries)
+        for number, group in enumerate(groups):
+            before = number * len(batch)  # not a replica's count: the leader may apply after a follower
             results = await group.propose_many(batch)
             assert results == [(before + each + 1, data) for each, data in enumerate(batch)]
 
