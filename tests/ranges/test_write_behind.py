@@ -13,7 +13,7 @@ from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import by_name
 from multiraft.ranges.state import shared
 from multiraft.ranges.state.cleaner import Cleaner
-from multiraft.ranges.state.shared import BEHIND_BYTES, BEHIND_ROWS, SharedState
+from multiraft.ranges.state.shared import BEHIND_BYTES, BEHIND_ROWS, BEHIND_TIMES_MAX, SharedState
 from multiraft.testing.simulator.rows import RowDisk
 from multiraft.types import Entry
 from tests.ranges.hosts import add, until
@@ -34,6 +34,19 @@ def test_staged_rows_are_bounded(machines, value, most):
     while not machine.applied_index:
         put(machine, b"%d" % machine.seen, value)
     assert most // 2 < machine.seen <= most
+
+
+@pytest.mark.parametrize(("ranges", "times"), [(2, 1), (3, 2), (7, 3), (30, BEHIND_TIMES_MAX)])
+def test_more_may_stay_staged_for_many_ranges_up_to_a_limit(machines, monkeypatch, ranges, times):
+    monkeypatch.setattr(shared, "BEHIND_RANGES", 3)
+    written, staged_bytes = [machines(group) for group in range(1, ranges + 1)], 0
+    for machine in written:
+        put(machine, b"first", b"")
+    while not written[0].applied_index:
+        put(written[0], b"%d" % staged_bytes, bytes(BEHIND_BYTES // 8))
+        staged_bytes += BEHIND_BYTES // 8
+    assert staged_bytes == times * BEHIND_BYTES
+    assert [each.applied_index for each in written] == [each.seen for each in written]
 
 
 def test_scans_sizes_snapshots_and_a_reopened_store_have_staged_rows(machines):
