@@ -181,6 +181,15 @@ def test_a_runs_bytes_are_not_touched() -> None:
     assert got.runs[0].payloads == [b"one", b"", b"x" * 300]
 
 
+@pytest.mark.parametrize("size", [0, 23, 24, 255, 256, 257, 65535, 65536])
+def test_one_forwarded_payload_comes_back_at_each_length_of_its_header(size):
+    payload = (bytes(range(256)) * 257)[:size]
+    proposal = Message(MessageType.PROP, 1, 2, 3, runs=[Run.of([payload], origin=2, sequence=5)])
+    (frame,) = wire.encode_frames([(7, 0, proposal)], 1 << 20)
+    ((_, _, back),) = wire.decode(*FrameSplitter().feed(frame))
+    assert list(back.runs[0].payloads) == [payload]
+
+
 def test_small_messages_are_small() -> None:
     """A bound on what a group costs per message; numbers as they are in practice."""
     sizes = {
