@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any
 
-import trio
+from trio.lowlevel import checkpoint, wait_task_rescheduled
 
+from multiraft.groups.parked import ParkedTask
 from multiraft.groups.proposals import Waiter
-from multiraft.groups.waiters import TaskWaiter
 
 
 class Later:
@@ -63,14 +63,13 @@ class Later:
             waiter.resolve(self._value)
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        return self._wait().__await__()
+        if self._known:
+            return self._known_outcome().__await__()
+        waiter = self._waiter = ParkedTask()
+        return wait_task_rescheduled(waiter.abort).__await__()  # noqa: ASYNC105 - the caller awaits it
 
-    async def _wait(self) -> Any:
-        if not self._known:
-            waiter = TaskWaiter()
-            self.tell(waiter)
-            return await waiter.wait()
-        await trio.lowlevel.checkpoint()
+    async def _known_outcome(self) -> Any:
+        await checkpoint()
         if self._error is not None:
             raise self._error
         return self._value
