@@ -19,6 +19,7 @@ import trio
 
 from multiraft.bridge.shortcuts import SHORTCUTS
 from multiraft.errors import HostClosed, outcome_unknown
+from multiraft.runtime.poller import Poller, PollingClock, Standby, current_poller
 
 GRACE_S: Final = 0.1
 """After closing, how long calls have to end with an error of their own before they are cancelled."""
@@ -103,9 +104,9 @@ class Portal:
         self._running: set[Job] = set()
         self._finished: dict[Deliver, list[Job]] = {}
         self._opening, self._opened, self._stop = trio.CancelScope(), trio.Event(), trio.Event()
-        self._is_forked = self._is_woken = False
+        self._is_forked = self._is_woken = self._has_ended = False
         self._started = threading.Event()
-        self._token: trio.lowlevel.TrioToken | None = None
+        self._poller: Poller | None = None
         self._thread = threading.Thread(target=self._run, name="multiraft", daemon=True)
         _open.add(self)
         self._thread.start()
@@ -132,12 +133,14 @@ class Portal:
             raise
 
     def soon(self, function: Callable[[], object]) -> bool:
-        """Schedule a function in the trio thread. Returns False if the thread has ended."""
-        if self._token is not None and not self._is_forked:
-            with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(function, idempotent=True)
-                return True
-        return False
+        """Schedule a function in the trio thread. Returns False if the thread has ended.
+
+        It is not called if the thread ends first.
+        """
+        if self._poller is None or self._is_forked or self._has_ended:
+            return False
+        self._poller.deliver(function)
+        return not self._has_ended
 
     def start(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Job:
         """Start a job for a thread that may block on it."""
@@ -210,10 +213,13 @@ class Portal:
 
     def _run(self) -> None:
         try:
-            trio.run(self._main)
+            trio.run(self._main, clock=PollingClock())
         except BaseException as error:
             self.failure = error
         self.is_closed = True
+        # The flag comes first: a caller that does not see it has its job in the inbox by now.
+        self._has_ended = True
+        self._start_jobs()  # fails them
         self._started.set()
         for job in [*self._running]:
             job.fail(outcome_unknown(self._closed_error(), "closed while the call was in progress"))
@@ -224,7 +230,9 @@ class Portal:
     async def _main(self) -> None:
         # Jobs run outside the context manager, so that closing drains them as it does trio callers.
         async with trio.open_nursery() as self._nursery:
-            self._token = trio.lowlevel.current_trio_token()
+            self._poller = current_poller()
+            self._deliverer = Standby(self._deliver)
+            trio.lowlevel.spawn_system_task(self._keep_delivering)
             self._started.set()
             try:
                 with self._opening:
@@ -267,14 +275,20 @@ class Portal:
 
     def finish(self, job: Job) -> None:
         self._running.discard(job)
-        if not self._finished:
-            self.soon(self._deliver)
+        if not self._finished and not self._has_ended:
+            self._deliverer.wake()
         self._finished.setdefault(job.deliver, []).append(job)
 
-    def _deliver(self) -> None:
+    async def _keep_delivering(self) -> None:
+        while True:
+            self._deliver()
+            await self._deliverer.wait()
+
+    def _deliver(self) -> bool:
         finished, self._finished = self._finished, {}
         for deliver, jobs in finished.items():
             deliver(jobs)
+        return False
 
 
 def _close_all() -> None:

@@ -94,17 +94,6 @@ class Wakeup:
             os.read(self.pipe, 1 << 16)
 
 
-def open_epolls() -> set[int]:
-    """Return the epoll descriptors of this process, or none if they cannot be listed."""
-    found: set[int] = set()
-    with suppress(OSError):
-        for number in os.listdir("/proc/self/fd") if LINUX else ():
-            with suppress(OSError):  # closed since the listing
-                if os.readlink(f"/proc/self/fd/{number}") == "anon_inode:[eventpoll]":
-                    found.add(int(number))
-    return found
-
-
 def sync_all(file: int) -> None:
     """Make a file or directory durable. On macOS, fsync(2) would leave the data in the drive's cache."""
     if hasattr(fcntl, "F_FULLFSYNC"):

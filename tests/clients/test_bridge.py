@@ -9,6 +9,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 
 import pytest
+import trio
 
 import multiraft
 from multiraft import (
@@ -25,6 +26,7 @@ from multiraft import (
     sync,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.runtime.poller import PollingClock
 from tests.ranges.hosts import add, config
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing, pytest.mark.full]
@@ -90,6 +92,38 @@ async def test_a_host_under_asyncio(folder):
             host.group(2)
     with pytest.raises(HostClosed):
         await group.propose(b"x")
+
+
+def test_an_embedded_host_polls_with_its_clock_and_measures_every_lone_call(tmp_path):
+    class Asks(Counter):
+        def apply(self, entries):
+            assert isinstance(trio.lowlevel.current_clock(), PollingClock)
+            assert trio.lowlevel.current_task()
+            return super().apply(entries)
+
+    with sync.open_host(config(tmp_path).host, Asks) as host:
+        group = host.create_group(1)
+        assert [(group.propose(b"x"), group.query(None)) for _ in range(50)][-1] == (50, 50)
+        timings = host.timings()
+        assert (timings.writes.count, timings.reads.count) == (50, 50)
+
+
+def test_every_call_that_races_with_closing_gets_an_answer(tmp_path):
+    def call_until_closed(group):
+        with pytest.raises((HostClosed, OutcomeUnknown)):  # noqa: PT012 - whichever call is the last
+            while True:
+                group.query(None)
+        with pytest.raises(HostClosed):
+            group.query(None)
+
+    for number in range(5):
+        with ThreadPoolExecutor(4) as pool:
+            with sync.open_host(config(tmp_path / str(number)).host, Counter) as host:
+                group = host.create_group(1)
+                calls = [pool.submit(call_until_closed, group) for _ in range(4)]
+                group.propose(b"x")
+            for call in calls:
+                call.result(30)
 
 
 def test_a_cluster_shared_by_threads(tmp_path):

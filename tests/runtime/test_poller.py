@@ -11,7 +11,6 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import nullcontext
 from contextvars import ContextVar
 from functools import partial
 
@@ -19,6 +18,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from multiraft.runtime import system
 from multiraft.runtime.poller import PollingClock, Standby, current_poller
 
 WHO = ContextVar("who", default="nobody")
@@ -149,30 +149,119 @@ async def test_no_call_of_another_thread_is_lost_or_overtaken() -> None:
 # --- with the clock that polls ---------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("finds_trio", [True, False])
-def test_the_clock_makes_the_turns_of_a_host_that_sleeps(finds_trio: bool) -> None:
-    """With two new epolls it cannot tell which is trio's, and the poller's task makes them."""
-    in_task: list[bool] = []
+class Switches(trio.abc.Instrument):
+    """Counts how often trio runs a task, and how often it looks at its files."""
 
-    async def main(here: socket.socket, there: socket.socket) -> None:
-        def step() -> bool:
+    tasks = looks = 0
+
+    def before_task_step(self, _):
+        self.tasks += 1
+
+    def after_io_wait(self, _):
+        self.looks += 1
+
+
+async def with_turns():
+    """Start the poller, and wait until its turns are made."""
+    done = trio.Event()
+    current_poller().deliver(done.set)
+    await done.wait()
+
+
+@pytest.mark.parametrize("on_linux", [True, False])
+def test_the_clock_makes_the_turns_of_a_host_that_sleeps(on_linux, monkeypatch):
+    """Elsewhere the poller's task makes them. Either way a step has a current task, as a machine may ask."""
+    monkeypatch.setattr(system, "LINUX", on_linux)
+    switches, tasks = Switches(), []
+
+    async def main(here, there):
+        def step():
             here.recv(1)
-            in_task.append(trio.lowlevel.in_trio_task())
-            return True
+            tasks.append(trio.lowlevel.current_task())
+            if len(tasks) < 20:
+                threading.Timer(0.002, there.send, [b"x"]).start()
+            return len(tasks) == 20
 
-        for _ in range(20):
-            timer = threading.Timer(0.01, there.send, [b"x"])
-            timer.start()
-            with trio.fail_after(5):
-                await Standby(step).read(here.fileno())
-            timer.join()
+        await with_turns()
+        there.send(b"x")
+        trio.lowlevel.add_instrument(switches)
+        with trio.fail_after(20):
+            await Standby(step).read(here.fileno())
+        trio.lowlevel.remove_instrument(switches)
 
     here, there = socket.socketpair()
-    clock = PollingClock()
-    with here, there, nullcontext() if finds_trio else select.epoll():
-        trio.run(main, here, there, clock=clock)
-    assert len(in_task) == 20
-    assert set(in_task) == {not finds_trio}
+    with here, there, select.epoll():  # another thread's epoll must not be taken for trio's
+        trio.run(main, here, there, clock=PollingClock())
+    assert (len(tasks), len(set(tasks))) == (20, 1)
+    if on_linux:
+        assert (switches.tasks, switches.looks) == (1, 1)
+    else:
+        assert switches.tasks > 20
+
+
+def test_with_the_clock_one_step_follows_all_tasks_that_ask_for_it():
+    seen = []
+
+    async def ask(standby, number):
+        seen.append(number)
+        standby.wake()
+
+    async def main():
+        await with_turns()
+        standby = Standby(lambda: seen.append("step") or True)
+        async with trio.open_nursery() as nursery:
+            for number in range(3):
+                nursery.start_soon(ask, standby, number)
+            await standby.wait()
+
+    trio.run(main, clock=PollingClock())
+    assert (sorted(seen[:3]), seen[3:]) == ([0, 1, 2], ["step"])
+
+
+def test_with_the_clock_a_step_that_asks_for_itself_keeps_nobody_waiting():
+    steps = []
+
+    async def main():
+        await with_turns()
+        standby = Standby(lambda: steps.append(None) or standby.wake())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(standby.wait)
+            while not steps:
+                standby.wake()
+                await trio.lowlevel.checkpoint()
+            await trio.to_thread.run_sync(time.sleep, 0.01)
+            await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=PollingClock())
+    assert len(steps) > 1
+
+
+def test_a_step_that_is_asked_for_as_the_run_ends_is_made():
+    """System tasks are cancelled together, and one of them may still have something to send."""
+    woken = []
+
+    async def ask(standby):
+        try:
+            await trio.sleep_forever()
+        finally:
+            standby.wake()
+
+    async def finish(standby):
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + 20):
+            await standby.wait()
+            woken.append(None)
+
+    async def main():
+        await with_turns()
+        standby = Standby(lambda: True)
+        for job in (ask, finish):
+            trio.lowlevel.spawn_system_task(job, standby)
+        await trio.sleep(0.001)
+
+    for number in range(20):  # trio runs the tasks of a batch in any order
+        trio.run(main, clock=PollingClock())
+        assert len(woken) == number + 1
 
 
 @pytest.mark.timing
