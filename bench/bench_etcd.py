@@ -45,7 +45,8 @@ async def load_store(ranges: int, command: str, clients: int, seconds: float) ->
             if command == "get":
                 await redis_port.fill(first)
             await redis_port.load(first, "set", 64, 1, 1)
-            return await redis_port.load(first, command, clients, 1, seconds)
+            figures = await redis_port.load(first, command, clients, 1, seconds)
+            return {**figures, "led_percent": store.led_percent(servers.http)}
 
 
 async def load_etcd(command: str, clients: int, seconds: float) -> Figures:

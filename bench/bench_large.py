@@ -31,6 +31,7 @@ from redis.retry import Retry
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, RunFailed, arguments, run_json
+from bench.peers.store import led_percent
 from multiraft.cli.ports import free_ports
 
 CLI = (sys.executable, "-m", "multiraft")
@@ -125,6 +126,7 @@ class Run:
         self.figures["last_to_first"] = (
             self.figures["tenth_10_per_second"] / self.figures["tenth_1_per_second"]
         )
+        self.figures["led_percent"] = led_percent([each.http for each in self.hosts[:3]], loaded=2)
         print(self.figures, file=sys.stderr)
         with self.timed("dbsize"):
             self.check_count(self.hosts[1])

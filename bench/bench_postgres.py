@@ -40,7 +40,7 @@ from bench.measure import (
 from bench.peers.bank import add
 from bench.peers.postgres import open_postgres
 from bench.peers.processes import Servers
-from bench.peers.store import open_store
+from bench.peers.store import led_percent, open_store
 from multiraft import aio
 from multiraft.cli.scratch import scratch_folder
 
@@ -170,6 +170,7 @@ async def compare(
                     found = await turn(workload, callers, options.seconds, accounts)
                     run |= {f"{name}_{figure}": value for figure, value in found.items()}
                     run[f"{name}_ratio"] = found["per_second"] / run["postgres_per_second"]
+                run["one_led_percent"] = led_percent(stores[0].http)
                 runs.append({**run, "others_percent": round(others.percent(), 1)})
             rows.append(({"workload": workload, "callers": callers, "accounts": accounts}, runs))
         total = sum(

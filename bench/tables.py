@@ -148,12 +148,12 @@ def etcd(lines: Sequence[Line]) -> str:
             digits(line["figures"]["per_second"]["median"] / references[work(line)]),
             cell(line, "p50_ms"),
             cell(line, "server_cpu_us"),
+            spread(line, "led_percent"),
         ]
         for line in lines
     ]
-    return table(
-        ["load: system", "ranges", "operations/s", "ratio", "p50, ms", "CPU-µs of the servers"], rows
-    )
+    heads = ["load: system", "ranges", "operations/s", "ratio", "p50, ms", "CPU-µs of the servers"]
+    return table([*heads, "leaders on the loaded host, %"], rows)
 
 
 def columns(lines: Sequence[Line], title: str, label: str, **heads: str) -> str:
@@ -226,6 +226,7 @@ def postgres(lines: Sequence[Line]) -> str:
         postgres_per_second="PostgreSQL, operations/s",
         one_per_second="multiraft, one client",
         one_ratio="ratio",
+        one_led_percent="leaders on its host, %",
         spread_per_second="spread",
         spread_ratio="ratio",
     )
@@ -279,6 +280,7 @@ def large(lines: Sequence[Line]) -> str:
         "tenth_10_per_second": "SETs/s, last 10%",
         "load_wait_ms": "slowest write during the load, ms",
         "ranges": "ranges after the load",
+        "led_percent": "leaders on the two loaded hosts after it, %",
         "dbsize_s": "DBSIZE, s",
         "backup_s": "full backup, s",
         "backup_wait_ms": "slowest write during the full backup, ms",

@@ -20,6 +20,8 @@ class Servers:
     addresses: Sequence[str]
     """host:port of each."""
     processes: Sequence[trio.Process]
+    http: Sequence[str] = ()
+    """Of multiraft's hosts: where each serves `/metrics`."""
 
     def cpu_s(self) -> float:
         """User and system time of all servers so far. Raises: RunFailed."""
