@@ -9,6 +9,7 @@ from multiraft.kv import types
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
 from multiraft.ranges import function
+from multiraft.ranges.model.commands import Expire
 from multiraft.ranges.transactions import coordinator
 from tests.ranges.simulated_cluster import simulated
 from tests.ranges.test_programs import FUNCTIONS, add, clock, delay_requests, lease, look, send, store
@@ -152,3 +153,25 @@ async def test_a_slow_multi_leaves_no_counter_without_its_expiry(fleet, monkeypa
         await send(session, *command.split())
     assert await send(session, "EXEC") == [b"OK", 11, 20, 1]
     assert await send(session, "TTL", "z") == -2
+
+
+@pytest.mark.parametrize("key", [b"a", b"h", b"z"])
+@pytest.mark.parametrize("ahead", [b"a", b"h", b"z"])
+@simulated
+async def test_a_failed_body_is_reported_after_receipts_from_the_future_have_expired(
+    fleet, monkeypatch, key, ahead
+):
+    """Such ids leave a range's horizon above those of a host whose clock is right."""
+
+    async def body(tx):
+        await tx.get(key)
+        raise LookupError
+
+    monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0)
+    db = await start(fleet)
+    await db.put(key, b"1")
+    proposer, future = db._local.sender.proposer, (db.now_ms() * 2000).to_bytes(8) + bytes(8)
+    await proposer.settle(ahead, future)
+    await proposer.repeatable(Expire(ahead, ids=[future]))
+    with pytest.raises(LookupError):
+        await db.transact(body, idempotency_key=b"once")
