@@ -237,6 +237,17 @@ def test_with_the_clock_a_step_that_asks_for_itself_keeps_nobody_waiting():
     assert len(steps) > 1
 
 
+@pytest.mark.parametrize("cushion_s", [0, 0.01])
+def test_with_the_clock_a_test_can_wait_until_all_tasks_are_blocked(cushion_s):
+    async def main():
+        await with_turns()
+        with trio.fail_after(20):
+            await wait_all_tasks_blocked(cushion_s)
+            await with_turns()
+
+    trio.run(main, clock=PollingClock())
+
+
 def test_a_step_that_is_asked_for_as_the_run_ends_is_made():
     """System tasks are cancelled together, and one of them may still have something to send."""
     woken = []
@@ -311,6 +322,30 @@ def test_a_task_has_many_turns_between_long_steps(readable, monkeypatch):
                 await trio.lowlevel.checkpoint()
             assert len(steps) == 1
             nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=PollingClock())
+
+
+def test_what_a_task_asks_for_between_long_steps_does_not_wait_for_the_next_one(readable, monkeypatch):
+    steps = []
+    monkeypatch.setattr(time, "perf_counter", lambda: 0.1 * len(steps))
+
+    async def main():
+        standby = Standby(lambda: True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_trio_busy)
+            nursery.start_soon(Standby(lambda: steps.append(None)).read, readable.fileno())
+            async with trio.open_nursery() as waiting:
+                waiting.start_soon(standby.wait)
+                for _ in range(20):
+                    await trio.lowlevel.checkpoint()
+                standby.wake()
+                for _ in range(5):
+                    await trio.lowlevel.checkpoint()
+                left = len(waiting.child_tasks)
+                waiting.cancel_scope.cancel()
+            nursery.cancel_scope.cancel()
+        assert (left, len(steps)) == (0, 1)
 
     trio.run(main, clock=PollingClock())
 
