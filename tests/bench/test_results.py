@@ -141,6 +141,7 @@ def test_the_headline_has_only_what_was_recorded(bench: Bench) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timing
 @pytest.mark.usefixtures("bench")
 def test_the_headline_for_many_groups_is_the_aged_row_of_a_real_run(monkeypatch) -> None:
     monkeypatch.setattr(bench_aging, "INFLIGHT", 8)
