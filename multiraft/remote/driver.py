@@ -99,7 +99,7 @@ class Semaphore:
     def __init__(self, driver: Driver, places: int = 1) -> None:
         self._driver, self._places, self._free = driver, places, places
         self._waiting: OrderedDict[Signal, float] = OrderedDict()
-        self._patience = Patience()
+        self.patience = Patience()
         self.usual_hold_s = 0.0
         """How long the slower callers that do not give up have held a `Place` of late."""
 
@@ -111,56 +111,63 @@ class Semaphore:
         try:
             await signal
         except BaseException:
-            self._patience.gave_up((now := time.monotonic()) - since, now)
+            self.patience.gave_up((now := time.monotonic()) - since, now)
             if self._waiting.pop(signal, None) is None:  # it had been given a place
                 await self.__aexit__()
             raise
 
-    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
-        patience, waiting = self._patience, self._waiting
-        patience.ended += 1
-        if not waiting:
-            self._free += 1
-            return
+    async def __aexit__(self, *_: object) -> None:
+        self.patience.ended += 1
+        self._free += 1
+        while self._free and self._waiting and (signal := self._next()) is not None:
+            self._free -= 1
+            del self._waiting[signal]
+            wake(signal)
+
+    def _next(self) -> Signal | None:
+        """Whose turn it is. None keeps a free place for a caller that is yet to come."""
+        patience, waiting = self.patience, self._waiting
+        if self._places == 1:
+            return next(iter(waiting))
         now, times = time.monotonic(), waiting.values()
         oldest_s, newest_s = now - next(iter(times)), now - next(reversed(times))
-        if kind is not None and not issubclass(kind, Exception):
-            patience.was_in_vain(now)
-            # In a standing queue each caller gets its place just before it gives up. This is only a first
-            # estimate: the oldest may have no timeout, and could never outlast one that grows with its wait.
-            patience.gave_up(oldest_s if patience.seconds(now) == math.inf else patience.usual_s, now)
         most_s = patience.choose(oldest_s, newest_s, len(waiting), self._places, now)
-        if self._places == 1:
-            signal = next(iter(waiting))
-        elif newest_s <= most_s:
-            signal = next(each for each, since in waiting.items() if now - since <= most_s)
-        else:
-            signal = next(reversed(waiting))
-        del waiting[signal]
-        wake(signal)
+        if newest_s <= most_s:
+            return next(each for each, since in waiting.items() if now - since <= most_s)
+        # The link's queue and the host would take a caller that is about to leave for a new one, and serve
+        # it first. Half of the places stay in use, so that their release comes back here.
+        if 2 * self._free <= self._places and patience.is_hopeless(newest_s, now):
+            return None
+        return next(reversed(waiting))
 
 
 class Place:
-    """Holds a place of a semaphore, for work that an unavailable range can stop.
+    """Holds a place of a semaphore, and tells it after how long a holder has given up.
 
-    Such a caller gives up however early it starts. If that counted as overload, the newest would go first,
-    and hold their places for their whole timeouts.
+    In a standing queue each caller gets its place just before it gives up, so only holders show the timeout.
+    A holder that an unavailable range has stopped is left out, as it gives up however early it starts. If
+    that counted as overload, the newest would go first, and hold their places for their whole timeouts.
     """
 
     def __init__(self, semaphore: Semaphore) -> None:
-        self._semaphore, self._since = semaphore, 0.0
+        self._semaphore = semaphore
+        self._asked_at = self._since = 0.0
 
     async def __aenter__(self) -> None:
+        self._asked_at = time.monotonic()
         await self._semaphore.__aenter__()
         self._since = time.monotonic()
 
     async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
-        semaphore, held_s = self._semaphore, time.monotonic() - self._since
+        semaphore, now = self._semaphore, time.monotonic()
+        held_s = now - self._since
         if kind is None:
             # Not the average: in a standing queue only the quick ones succeed.
             semaphore.usual_hold_s = max(held_s, semaphore.usual_hold_s * (1 - 1 / 256))
-        is_stuck = held_s > STUCK_FACTOR * semaphore.usual_hold_s
-        await semaphore.__aexit__(None if is_stuck else kind)
+        elif not issubclass(kind, Exception) and held_s <= STUCK_FACTOR * semaphore.usual_hold_s:
+            semaphore.patience.was_in_vain(now)
+            semaphore.patience.gave_up(now - self._asked_at, now)
+        await semaphore.__aexit__()
 
 
 class _TrioSignal:

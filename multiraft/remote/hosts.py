@@ -113,6 +113,7 @@ class Hosts:
             return self._hedged(request, retry)
         lane, extra_s = (POLLS, wire.POLL_S) if request.is_poll else (CALLS, 0)
         sent = Request(request, lane, retry.attempt_s + extra_s, retry.wait_s)
+        sent.called_at = retry.called_at
         return self.link_for(request, retry).call(sent)
 
     async def _hedged(self, request: Message, retry: Retry) -> Any:
@@ -224,7 +225,7 @@ class Retry:
     Attributes:
         may_be_direct: The next attempt may go to a hinted host.
         is_direct: The last one did.
-        wait_s: As for `Request`.
+        wait_s, called_at: As for `Request`.
     """
 
     may_be_direct, is_direct = True, False
@@ -239,6 +240,7 @@ class Retry:
     def __init__(self, hosts: Hosts, hedge_s: float = 0, *, is_repeatable: bool = True) -> None:
         self._hosts, self.attempt_s, self.hedge_s = hosts, hosts.remote.attempt_s, hedge_s
         self.wait_s = 0 if is_repeatable else max(self.attempt_s, hosts.remote.timeout_s)
+        self.called_at = time.monotonic()
 
     def _error_of(self, failure: Failed) -> MultiraftError:
         """A name may have addresses where no host ever answers, such as ::1. Its others speak for those."""

@@ -20,7 +20,7 @@ SLOW_S: Final = 3.0
 
 
 class Waits(Protocol):
-    queued_at: float
+    called_at: float
 
 
 R = TypeVar("R", bound=Waits)
@@ -69,19 +69,19 @@ class Lane(Generic[R]):
             for order in (self.queue, self.queue, reversed(self.queue))
         )
         oldest, newest = next(from_oldest), next(from_newest)
-        is_choosy = self.window is not None and self.count > 0 and now < self._gave_up_at + SLOW_S
+        is_choosy = self.window is not None and now < self._gave_up_at + SLOW_S
         while len(chosen) < count:
             oldest = next(from_oldest) if oldest in chosen else oldest
             newest = next(from_newest) if newest in chosen else newest
-            oldest_s, newest_s = now - oldest.queued_at, now - newest.queued_at
+            oldest_s, newest_s = now - oldest.called_at, now - newest.called_at
             taken = len(chosen)
-            most_s = patience.choose(oldest_s, newest_s, len(self.queue) - taken, self.count + taken, now)
+            most_s = patience.choose(oldest_s, newest_s, len(self.queue) - count, self.count + count, now)
             if oldest_s <= most_s:
                 first.append(request := oldest)
             elif newest_s <= most_s:
-                request = next((each for each in from_timely if now - each.queued_at <= most_s), newest)
+                request = next((each for each in from_timely if now - each.called_at <= most_s), newest)
                 timely.append(request)
-            elif is_choosy and patience.is_hopeless(newest_s, now):
+            elif is_choosy and self.count + taken and patience.is_hopeless(newest_s, now):
                 break  # the host could not tell that it has waited here
             else:
                 last.append(request := newest)
@@ -90,7 +90,7 @@ class Lane(Generic[R]):
 
     def gave_up(self, request: R) -> None:
         now = self._gave_up_at = time.monotonic()
-        self.patience.gave_up(now - request.queued_at, now)
+        self.patience.gave_up(now - request.called_at, now)
         if request not in self.queue:
             self.patience.was_in_vain(now)
 

@@ -58,6 +58,8 @@ UPGRADE_S_MAX: Final = 60.0
 class Request:
     id = 0
     """0 until it is sent."""
+    called_at = 0.0
+    """When its caller began to wait, which may have been in an earlier queue. By default `queued_at`."""
     queued_at = sent_at = deadline = 0.0
     signal: Signal | None = None
     is_done = is_abandoned = False
@@ -136,6 +138,7 @@ class Link:
                 request.lane = READS
             self._lanes[request.lane].queue[request] = None
             request.queued_at = time.monotonic()
+            request.called_at = request.called_at or request.queued_at
             self._flush_soon()
 
     def abandon(self, request: Request) -> None:
@@ -191,7 +194,7 @@ class Link:
         ids, self._abandoned = self._abandoned[:WITHDRAWN_MAX], self._abandoned[WITHDRAWN_MAX:]
         self._withdrew_at = time.monotonic()
         timeout_s = min(self._lanes[CALLS].patience.usual_s, POST_S_MAX)
-        message = Withdraw(ids, self._unsent, int(1000 * timeout_s)) if self._unsent else Withdraw(ids)
+        message = Withdraw(ids, self._unsent, int(1000 * timeout_s))
         self._unsent = 0
         self._send(Request(message, ENDS, self._remote.attempt_s))
 

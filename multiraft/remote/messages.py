@@ -65,6 +65,7 @@ class Withdraw(Message, method="withdraw"):
     unsent: int = 0
     """Further callers that have left since the last of these, while their requests waited in the client."""
     timeout_ms: int = 0
+    """After how long the client's callers give up. Before 0.6 it is sent only with `unsent`."""
 
     def is_valid(self) -> bool:
         return 0 <= self.unsent < 1 << 32 and 0 <= self.timeout_ms < 1 << 32

@@ -14,7 +14,7 @@ OUTLASTED: Final = 1.5
 """A request that has waited for this multiple of the usual timeout has a longer one, or none."""
 TIMELY_PART: Final = 0.85
 """A request has time if it can expect to end within this part of the usual timeout."""
-WASTE_FACTOR: Final = 4
+WASTE_FACTOR: Final = 16
 """Each request that is served in vain takes this many from the rate at which a queue is expected to move."""
 OLDEST, NEWEST = inf, -inf
 """Two results of `Patience.choose`."""
@@ -57,6 +57,8 @@ class Patience:
         """Until when `usual_s` and `_longest_s` are recent."""
         self._until = -inf
         """Until when the timeout applies: more than a few callers have given up."""
+        self._reported_s, self._reported_until = 0.0, -inf
+        """The timeout that a client has named, and until when that is recent."""
         self._was_oldest = False
         self._rate = self._rate_at = 0.0
         """Requests that end per second."""
@@ -81,8 +83,13 @@ class Patience:
         self.update_rate(now)
         return self._losses.per_s(now) > LEFT_PART * max(1.0, self._rate)
 
+    def reported(self, timeout_s: float, now: float) -> None:
+        """A client withdraws requests. It knows their whole waits, of which this queue saw only the end."""
+        self._reported_s, self._reported_until = timeout_s, now + MEMORY_S
+
     def gave_up(self, waited_s: float, now: float, count: int = 1) -> None:
-        waited_s = max(0.0, waited_s)  # a host's `now` is the start of its pass
+        # A wait can be negative, as a host's `now` is the start of its pass.
+        waited_s = max(waited_s, self._reported_s if now < self._reported_until else 0.0)
         self._losses.add(now, count)
         if self.has_losses(now):
             self._until = now + MEMORY_S

@@ -88,7 +88,8 @@ class BaseService(ABC):
         if factor < 1 and admission.overload()[0] is not None and admission.may_wait_in_vain():
             spans: list[tuple[bytes, bytes | None]] = [(b"", None)]
             if len(admission.lines) <= SPANS_MAX:
-                least = admission.waiting / len(admission.lines) / 4
+                # In short lines, the one request of a quiet range would be a large enough part.
+                least = 1 + admission.waiting / len(admission.lines) / 4
                 crowded = (owner for owner, line in admission.lines.items() if len(line) >= least)
                 spans = [(keys.start, keys.end) for keys in filter(None, map(router.keys_of, crowded))]
             self._slow_down = dumps(SlowDown(factor, spans).encode())

@@ -229,9 +229,17 @@ class Connection:
             request.fail(error)
 
     def _withdraw(self, asked: Withdraw) -> None:
-        if asked.unsent:
-            self._service.admission.gives_up_after(asked.timeout_ms / 1000, asked.unsent)
-        for request in filter(None, map(self._requests.get, asked.ids)):
+        admission, timeout_s = self._service.admission, asked.timeout_ms / 1000
+        unanswered = [*filter(None, map(self._requests.get, asked.ids))]
+        unseen = asked.unsent
+        if timeout_s >= DELAY_S_MIN:  # quicker callers have changed their minds, and show no overload
+            admission.patience.reported(timeout_s, trio.current_time())
+            # Admission counts the unanswered ones itself. But the first signs of overload are the others,
+            # whose replies came just too late.
+            unseen += len(asked.ids) - len(unanswered)
+        if unseen:
+            admission.gives_up_after(timeout_s, unseen)
+        for request in unanswered:
             request.listening, request.last_reply = False, wire.WITHDRAWN
             if request.scope is not None:
                 request.scope.cancel()

@@ -328,7 +328,7 @@ def test_a_new_leader_keeps_its_limit_until_it_has_a_rate(callers_give_up):
 def test_a_slowed_client_sends_fresh_calls_in_order_and_old_ones_once_they_prove_patient(monkeypatch):
     def request(waited_s):
         made = Request(Ping(), CALLS, 5)
-        made.queued_at = clock.time - waited_s
+        made.called_at = clock.time - waited_s
         return made
 
     clock, lane = Passes(), Lane()

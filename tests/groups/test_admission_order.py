@@ -82,6 +82,23 @@ async def test_a_mild_overload_is_not_served_in_order_and_too_late(fleet, monkey
     assert later == 1
 
 
+@pytest.mark.parametrize("places", [60, 100])
+@simulated
+async def test_queues_in_a_row_all_learn_the_callers_whole_timeout(fleet, monkeypatch, places):
+    """A write waits for one of its client's places, then in the link, and then at the host."""
+    monkeypatch.setattr("multiraft.ranges.remote.client.hosts.WRITES_MAX", places)
+    service = await open_service(fleet, monkeypatch, "connected call")
+    await service.offer(2, 2.5)
+    calls, timeouts = [], []
+    for _ in range(16):
+        calls += await service.offer(2, 0.25)
+        timeouts.append(service.admission.patience.usual_s)
+    assert (await outcomes(calls))["done"] > 0.85 * 4 * CAPACITY
+    assert timeouts == pytest.approx([1] * 16, abs=0.1)
+    in_vain = {call.name for call in calls if call.outcome == "late"} & {*service.process.applied}
+    assert len(in_vain) < 0.02 * 4 * CAPACITY
+
+
 async def open_with_slow_bodies(fleet, monkeypatch, way, body_s):
     """Transactions on `BUSY` keys wait for something outside the database."""
 

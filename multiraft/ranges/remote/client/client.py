@@ -28,7 +28,7 @@ from multiraft.ranges.remote.client.hosts import DatabaseHosts
 from multiraft.ranges.remote.client.keys import encode_key
 from multiraft.ranges.remote.client.transaction import transact
 from multiraft.ranges.transactions.transaction import Body
-from multiraft.remote.driver import DriverFlag, Job, TrioDriver
+from multiraft.remote.driver import DriverFlag, Job, Place, TrioDriver
 from multiraft.remote.failures import TRANSIENT, Failed, uncertain
 from multiraft.remote.hosts import Retry
 from multiraft.remote.link import POLLS, Request
@@ -207,7 +207,7 @@ class RemoteBackend:
 async def _write(hosts: DatabaseHosts, calls: Sequence[Call], watched: Sequence[Check], retry: Retry) -> Any:
     """Apply calls exactly once. Their name changes only after a host has barred the previous one."""
     remote, anchor = hosts.remote, first_key(calls)
-    async with hosts.leases if retry.hedge_s else hosts.writes:
+    async with Place(hosts.leases if retry.hedge_s else hosts.writes):
         while True:
             name = hosts.stamp(anchor, calls) if remote.is_current else encode_key(None)
             try:
@@ -237,7 +237,7 @@ async def _keyed(hosts: DatabaseHosts, anchor: bytes, request: requests.Write) -
     # Nothing can bar it. After a hinted host's silence, a repeat that fails would have an unknown outcome.
     retry.may_be_direct = not request.watches and all(name == PUT for name, *_ in request.calls)
     try:
-        async with hosts.writes:
+        async with Place(hosts.writes):
             while True:
                 is_stamped = takes_stamps and hosts.remote.is_current and hosts.link().frames is None
                 stamp = hosts.stamps.take(hosts.remote.clock_offset_us) if is_stamped else None
