@@ -121,7 +121,7 @@ check: $(STAMP)
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/lint-imports --no-logo --no-cache --config .ci/imports.toml
-	$(BIN)/python -m pytest -q tests/test_layout.py -k loads_no_host
+	$(BIN)/python -m pytest -q tests/test_layout.py tests/test_structure.py -k "loads_no_host or upper_layers"
 
 model: $(STAMP)
 	$(BIN)/python -m tests.spec $(ARGS)

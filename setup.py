@@ -33,7 +33,7 @@ SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 # Assertions, bounds, None and overflow are all checked. Only .pxd files give C types.
 DIRECTIVES = {"language_level": 3, "annotation_typing": False, "overflowcheck": True, "nonecheck": True}
 # Modules whose objects go through `copy`. The others are spared the code for pickling.
-COPIED = ("multiraft.raft.", "multiraft.messages", "multiraft.ranges.machine.keyspace")
+COPIED = ("multiraft.engine.raft.", "multiraft.messages", "multiraft.ranges.machine.keyspace")
 # Errors since GCC 14. Older compilers must refuse the same code, or it would pass CI.
 C_ERRORS = ("incompatible-pointer-types", "int-conversion", "implicit-function-declaration", "implicit-int")
 COMPILER = [

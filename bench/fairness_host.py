@@ -9,7 +9,7 @@ import trio
 
 from multiraft.cli.lab.bench_host import Worker, main
 from multiraft.cli.lab.loads import Load
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 
 HOT = 1
 """The id of the busy group."""

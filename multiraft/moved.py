@@ -1,10 +1,11 @@
-"""Keeps pickles of earlier releases loadable: they name former modules, and lack later fields."""
+"""Keeps imports and pickles of earlier releases working: they name former modules, and lack later fields."""
 
 from __future__ import annotations
 
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, TypeVar
 
@@ -18,7 +19,6 @@ MOVED = {
     "multiraft.cluster.site": "multiraft.cluster.model.site",
     "multiraft.cluster.status": "multiraft.cluster.planning.status",
     "multiraft.cluster.table": "multiraft.cluster.model.table",
-    "multiraft.engine": "multiraft.host.host",
     "multiraft.ranges.model.errors": "multiraft.database_errors",
     "multiraft.ranges.model.values": "multiraft.values",
     "multiraft.ranges.requests.scans": "multiraft.ranges.reads.scans",
@@ -26,6 +26,19 @@ MOVED = {
     "multiraft.ranges.values": "multiraft.values",
     "multiraft.served.client": "multiraft.cluster.client",
 }
+IN_ENGINE = (
+    *("environment", "groups", "host", "liveness", "membership"),
+    *("peers", "queues", "raft", "scheduler", "snapshots"),
+)
+"""Until 0.6 these were directly in `multiraft`. They have moved with all their modules."""
+
+
+def present_name(former: str) -> str | None:
+    """Where a module that has moved is now. None for any other."""
+    package, _, rest = former.partition(".")
+    if package == "multiraft" and rest.partition(".")[0] in IN_ENGINE:
+        return f"multiraft.engine.{rest}"
+    return MOVED.get(former)
 
 
 def gained_fields(kind: T) -> T:
@@ -51,6 +64,8 @@ def gained_fields(kind: T) -> T:
 def pickled_as_of(module: str, *kinds: type) -> None:
     """Have pickles of classes that have moved name a module in which earlier releases find them too."""
     for kind in kinds:
+        if present_name(module) == kind.__module__:  # `get_type_hints` and `inspect` look for it there
+            sys.modules.setdefault(module, sys.modules[kind.__module__])
         kind.__module__ = module
 
 
@@ -58,13 +73,17 @@ class MovedModules:
     """An import finder and loader that gives the new module for the former name."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in MOVED else None  # type: ignore[arg-type]
+        if (present := present_name(name)) is None or (present not in sys.modules and not find_spec(present)):
+            return None
+        return ModuleSpec(name, self, loader_state=present)  # type: ignore[arg-type]
 
     def create_module(self, _spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(MOVED[module.__name__])
+        sys.modules[module.__name__] = import_module(module.__spec__.loader_state)  # type: ignore[union-attr]
 
 
-sys.meta_path.append(MovedModules())
+# First, because a package under its former name has the present one's `__path__`. The usual finder would load
+# its modules from there a second time.
+sys.meta_path.insert(0, MovedModules())

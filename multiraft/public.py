@@ -1,6 +1,9 @@
 """The names that programs use. `import multiraft` offers each of them."""
 
 from multiraft.admin.open import open_host as open_host
+from multiraft.engine.groups.group import Group as Group
+from multiraft.engine.host.host import Host as Host
+from multiraft.engine.host.host import HostStatistics as HostStatistics
 from multiraft.events import Event as Event
 from multiraft.events import EventReader as EventReader
 from multiraft.events import EventsMissed as EventsMissed
@@ -21,9 +24,6 @@ from multiraft.events import SnapshotNotSent as SnapshotNotSent
 from multiraft.events import SnapshotSent as SnapshotSent
 from multiraft.events import SnapshotTaken as SnapshotTaken
 from multiraft.events import SyncSlow as SyncSlow
-from multiraft.groups.group import Group as Group
-from multiraft.host.host import Host as Host
-from multiraft.host.host import HostStatistics as HostStatistics
 from multiraft.interfaces import StateMachine as StateMachine
 from multiraft.public_shared import *  # noqa: F403 - all of them, by design
 from multiraft.statistics import Durations as Durations

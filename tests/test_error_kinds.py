@@ -3,9 +3,9 @@ import pickle
 import pytest
 
 from multiraft.cluster.routing import wire
+from multiraft.engine.groups import budget
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import HostUnreachable, MembershipRejected, ProposalDropped
-from multiraft.groups import budget
 from multiraft.kv.redis.failures import failure_text
 from multiraft.ranges import UpgradeInProgress
 

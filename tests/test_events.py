@@ -9,6 +9,7 @@ import pytest
 import structlog
 import trio
 
+from multiraft.engine.host.sync_watch import SyncWatch
 from multiraft.errors import ConfigError, HostClosed, MemberRemoved, StorageFull
 from multiraft.events import (
     Event,
@@ -24,7 +25,6 @@ from multiraft.events import (
     PeerUp,
     SyncSlow,
 )
-from multiraft.host.sync_watch import SyncWatch
 from multiraft.storage.pace import Pace
 from multiraft.types import Member, Role
 

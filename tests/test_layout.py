@@ -151,3 +151,25 @@ def test_pickles_of_what_has_moved_name_a_module_that_earlier_releases_have():
     for kind in (*errors, ranges.Seen, ranges.Page, ranges.Refused, RangeEntry):
         assert kind.__module__ in ("multiraft.ranges", "multiraft.errors", "multiraft.cluster.tailing")
         assert pickle.loads(pickle.dumps(kind)) is kind
+
+
+@pytest.mark.parametrize(
+    "first", ["import multiraft.groups.group", "from multiraft import Host", "from multiraft import raft"]
+)
+def test_the_engine_s_modules_keep_their_former_names_and_load_once(first):
+    program = f"""
+{first}
+import importlib, pickle, pkgutil, typing, multiraft.engine
+from multiraft import Host, HostStatistics
+
+assert "scheduler" in typing.get_type_hints(HostStatistics)
+assert b"multiraft.host.host" in pickle.dumps(HostStatistics)
+assert pickle.loads(b"cmultiraft.engine\\nHostStatistics\\n.") is HostStatistics
+assert multiraft.engine.Host is multiraft.host.host.Host is Host
+for found in pkgutil.walk_packages(multiraft.engine.__path__, "multiraft.engine."):
+    former = importlib.import_module(found.name.replace(".engine", "", 1))
+    assert former is importlib.import_module(found.name)
+    assert former.__name__ == former.__spec__.name == found.name
+assert importlib.util.find_spec("multiraft.host.missing") is None
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -13,7 +13,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from multiraft import native
-from multiraft.groups.prefetch import prefetch
+from multiraft.engine.groups.prefetch import prefetch
 from multiraft.types import Entry
 from tests.scheduler.bench_host import BenchHost
 

@@ -3,7 +3,7 @@ from itertools import count
 import pytest
 
 from multiraft.cluster.control import local_planner, overseer
-from multiraft.host import health
+from multiraft.engine.host import health
 from tests.sim.fleet_database import simulate_database
 
 

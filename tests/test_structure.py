@@ -1,6 +1,7 @@
-"""A rule of the layers that imports cannot show."""
+"""Rules of the layers that imports cannot show."""
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -24,3 +25,15 @@ def test_upper_layers_assign_no_attribute_of_a_host() -> None:
         or (owner.endswith("host") and (node.attr in known or node.attr.startswith("_")))
     ]
     assert assigned == []
+
+
+def test_upper_layers_use_no_private_attribute_of_a_host() -> None:
+    """What they need of the engine is in `Host.upper.engine`. The simulator has hosts of its own kind."""
+    used = [
+        f"{file.relative_to(PACKAGE)}:{number}"
+        for file in PACKAGE.rglob("*.py")
+        if file.relative_to(PACKAGE).parts[0] not in ("engine", "storage", "testing", "transport")
+        for number, line in enumerate(file.read_text().splitlines(), 1)
+        if re.search(r"host\._(?!_|replace\(|asdict\()", line)
+    ]
+    assert used == []

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from multiraft.host import unexpected
+from multiraft.engine.host import unexpected
 from multiraft.ranges.machine import evaluator
 
 

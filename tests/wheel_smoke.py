@@ -15,7 +15,11 @@ import pkgutil
 import sys
 from pathlib import Path
 
-OF_EXTRAS = {"multiraft.host.telemetry", "multiraft.testing.plugin", "multiraft.kv.redis.lua.libraries"}
+OF_EXTRAS = {
+    "multiraft.engine.host.telemetry",
+    "multiraft.testing.plugin",
+    "multiraft.kv.redis.lua.libraries",
+}
 """They need what an extra installs, and are imported only where that is asked for."""
 ROOTS = {"multiraft": "multiraft", "multiraft.storage": "storage", "multiraft.transport": "transport"}
 

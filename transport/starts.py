@@ -6,7 +6,7 @@ newest start of a host can tell what goes on from it, and what does not. A copy 
 from it, and is known by speaking beside it.
 
 Whoever is refused here has proof that there are two folders, and that its own is not the one that counts. So
-it is told on its own connection, and stops for good (`multiraft/host/identity.py`): it must not take the
+it is told on its own connection, and stops for good (`engine/host/identity.py`): it must not take the
 original's place when that is restarted.
 """
 

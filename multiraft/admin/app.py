@@ -21,8 +21,8 @@ from multiraft.admin.live import Recorder, with_text_ids
 from multiraft.admin.openapi import ALL_ROUTES, JSON
 from multiraft.admin.routes import GROUP_ARGUMENT, PREFIX, TIMEOUT_S, Route
 from multiraft.admin.web import HttpApp
+from multiraft.engine.host.host import Host
 from multiraft.errors import MultiraftError
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 
 BODY_BYTES_MAX: Final = 4 << 20

@@ -25,9 +25,9 @@ from multiraft.admin.status import (
     plain,
     with_keys,
 )
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError, GroupNotFound, SnapshotInvalid
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
 from multiraft.label import read_label
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, Member, Role

@@ -8,7 +8,7 @@ from urllib.parse import quote_from_bytes
 from multiraft.admin.calls import Call
 from multiraft.admin.kinds import COUNT, ID, Address, Choice, Field, Flag, Many, Maybe, Record, Text
 from multiraft.admin.status import MEMBERS_MAX
-from multiraft.groups.digests import KEYS_REPORTED
+from multiraft.engine.groups.digests import KEYS_REPORTED
 
 _TEXT: Final = Text(1 << 20, empty=True)
 

@@ -19,9 +19,9 @@ from quart.wrappers.response import ResponseBody
 from multiraft.admin.failures import Failure, Refused
 from multiraft.admin.kinds import Field, Open, Record, Text
 from multiraft.admin.status import plain
+from multiraft.engine.host.host import Host
 from multiraft.errors import MultiraftError
 from multiraft.events import Event, EventReader
-from multiraft.host.host import Host
 
 NDJSON: Final = "application/x-ndjson"
 KEEP_ALIVE_S: Final = 15.0

@@ -20,7 +20,7 @@ from multiraft.admin.kinds import (
     Text,
 )
 from multiraft.admin.status import KEYS, MEMBERS_MAX, plain, with_keys
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.status import RANGES_MAX, TROUBLES_MAX, HostHealth, Trouble
 
 HOSTS_MAX: Final = 10_000

@@ -24,10 +24,10 @@ from quart.wrappers.response import ResponseBody
 from multiraft.admin.events import about, check_room, endless
 from multiraft.admin.health import described_health
 from multiraft.admin.status import plain
+from multiraft.engine.groups.tally import TallyReader
+from multiraft.engine.host.host import Host
 from multiraft.errors import MultiraftError
 from multiraft.events import Event
-from multiraft.groups.tally import TallyReader
-from multiraft.host.host import Host
 from multiraft.status import HostHealth
 from multiraft.types import GroupId
 

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from multiraft.config import HostConfig
+from multiraft.engine.host import open as engine
+from multiraft.engine.host.factory import AnyFactory, Wrap
+from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError
-from multiraft.host import open as engine
-from multiraft.host.factory import AnyFactory, Wrap
-from multiraft.host.host import Host
 from multiraft.interfaces import Files
 from multiraft.runtime.threads import require_trio
 

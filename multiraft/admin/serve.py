@@ -16,7 +16,7 @@ from multiraft.admin.front import Front
 from multiraft.admin.guard import Guard, is_loopback
 from multiraft.admin.web import HttpApp
 from multiraft.config import HostConfig, normalize_address, read_token
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.runtime.exception_groups import ungrouped
 from multiraft.runtime.threads import run_in_thread

@@ -29,8 +29,8 @@ from multiraft.admin.kinds import (
     Table,
     Text,
 )
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.status import GroupStatus
 from multiraft.types import GroupId, KeyRange, Member, Role
 

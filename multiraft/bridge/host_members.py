@@ -10,8 +10,8 @@ from multiraft.bridge.shortcuts import SHORTCUTS
 from multiraft.cluster import Cluster
 from multiraft.cluster.model.table import HostRow
 from multiraft.config import HostConfig
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.types import Member
 
 

@@ -36,8 +36,7 @@ from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json, progress, progress_bar
 from multiraft.cli.range_backup import Cover, Piece, RangeBackup, label_in
 from multiraft.counts import count
-from multiraft.errors import ConfigError, SnapshotInvalid
-from multiraft.host.saved import (
+from multiraft.engine.host.saved import (
     complete_groups,
     first_lacking,
     has_group_snapshots,
@@ -46,6 +45,7 @@ from multiraft.host.saved import (
     saved_heads,
     why_incomplete,
 )
+from multiraft.errors import ConfigError, SnapshotInvalid
 from multiraft.label import Label, read_label
 from multiraft.runtime import system
 from multiraft.types import DIRECTORY, KeyRange

@@ -13,8 +13,8 @@ from multiraft.cli.data import database, span_of
 from multiraft.cli.items import read_items
 from multiraft.cli.output import print_json, progress_bar
 from multiraft.counts import count
+from multiraft.engine.host.saved import why_incomplete
 from multiraft.errors import MultiraftError
-from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.backup.items import PART_BYTES, PART_FIELDS, SavedItems
 from multiraft.ranges.display import key_text

@@ -19,8 +19,8 @@ import attrs
 import cbor2
 
 from multiraft.cli.admin import Api, HostRefused
+from multiraft.engine.host.saved import saved_heads
 from multiraft.errors import MultiraftError
-from multiraft.host.saved import saved_heads
 from multiraft.label import Label
 from multiraft.runtime import system
 from multiraft.types import KeyRange

@@ -190,7 +190,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
 def _application(wanted: ServeConfig) -> Any:
     """Its machine factory, or else its functions."""
     if wanted.machines is not None:
-        from multiraft.host.factory import load_factory
+        from multiraft.engine.host.factory import load_factory
 
         return load_factory(wanted.machines, "kv.machines")
     if not wanted.functions:
@@ -203,7 +203,7 @@ def _application(wanted: ServeConfig) -> Any:
 def _traces(config: HostConfig) -> AbstractContextManager[None]:
     if config.traces_per_s is not None:
         with suppress(ImportError):  # the host says what is missing
-            from multiraft.host.telemetry import exporting
+            from multiraft.engine.host.telemetry import exporting
 
             return exporting(config.advertise or config.listen)
     return nullcontext()

@@ -45,17 +45,17 @@ from multiraft.cluster.survey import Survey
 from multiraft.cluster.tailing import ENTRIES, Tailing
 from multiraft.config import dialable
 from multiraft.database_errors import unless_aborted
+from multiraft.engine.groups.admission import Ticket
+from multiraft.engine.groups.admitted import admitted
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.host.asking import try_call
+from multiraft.engine.host.host import Host
 from multiraft.entries import RangeEntries
 from multiraft.errors import (
     MembershipRejected,
     NoLeader,
 )
-from multiraft.groups.admission import Ticket
-from multiraft.groups.admitted import admitted
-from multiraft.groups.group import Group
-from multiraft.groups.host_state import as_keeper
-from multiraft.host.asking import try_call
-from multiraft.host.host import Host
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange, Role
 from multiraft.units import with_sizes
@@ -123,7 +123,7 @@ class Cluster(Joining):
             return unless_aborted(await propose_one(self.router, key, data))
 
     def _admitted(self, key: bytes, count: int = 1) -> Awaitable[Ticket]:
-        return admitted(self.host._scheduler.admission, self.router.ranges.find(key).group, count)
+        return admitted(self.host.upper.engine.admission, self.router.ranges.find(key).group, count)
 
     async def propose_many(self, proposals: Sequence[tuple[bytes, bytes]]) -> list[Any]:
         """Propose several `(key, data)` pairs and return their results in order.

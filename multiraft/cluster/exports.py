@@ -18,9 +18,9 @@ from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Guarded
 from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.model.table import Table
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.group import Group
 from multiraft.errors import NoLeader, NoSuchRange, SnapshotUnavailable
 from multiraft.failover import identity
-from multiraft.groups.group import Group
 from multiraft.label import MACHINES
 from multiraft.protocols import EXPORTS_PROTOCOL
 from multiraft.runtime.threads import run_in_thread

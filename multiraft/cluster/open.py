@@ -20,12 +20,12 @@ from multiraft.cluster.cluster import Part as Part
 from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.cluster.model.config import ClusterConfig
 from multiraft.config import HostConfig
+from multiraft.engine.host.factory import AnyFactory
+from multiraft.engine.host.host import Host
+from multiraft.engine.host.open import open_host
 from multiraft.errors import (
     ConfigError,
 )
-from multiraft.host.factory import AnyFactory
-from multiraft.host.host import Host
-from multiraft.host.open import open_host
 from multiraft.label import MACHINES, Label
 from multiraft.runtime.threads import require_trio, run_in_thread
 

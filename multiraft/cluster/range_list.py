@@ -12,7 +12,7 @@ from multiraft import cbor
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.sizing.splitter import Splitter
-from multiraft.host.asking import ask_each
+from multiraft.engine.host.asking import ask_each
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 

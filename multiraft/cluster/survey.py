@@ -23,10 +23,10 @@ from multiraft.cluster.machine.standing import is_blank, present
 from multiraft.cluster.model.table import GroupRow, HostRow
 from multiraft.cluster.planning.summary import BUSIEST, Account
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.runtime.system import open_files_warning
 from multiraft.status import TROUBLES_MAX, GroupLoad, GroupTrouble, HostHealth, Trouble
 from multiraft.types import DIRECTORY

@@ -15,6 +15,9 @@ from multiraft.cluster.machine.pages import read_page
 from multiraft.cluster.machine.standing import key_range, present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.tail import Tail
+from multiraft.engine.groups.unions import Unite
 from multiraft.entries import RangeEntry as RangeEntry  # its module in earlier releases
 from multiraft.errors import (
     NOT_HERE,
@@ -24,9 +27,6 @@ from multiraft.errors import (
     NoLeader,
     RangeChanged,
 )
-from multiraft.groups.group import Group
-from multiraft.groups.tail import Tail
-from multiraft.groups.unions import Unite
 from multiraft.protocols import TAILING_PROTOCOL
 from multiraft.types import GroupId, Index
 

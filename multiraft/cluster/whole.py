@@ -15,7 +15,7 @@ from multiraft.cluster.model.table import GroupRow, HostRow, HostState
 from multiraft.cluster.planning.summary import Account, heat, whole_busiest, whole_health, whole_rates
 from multiraft.cluster.survey import Seen, Survey
 from multiraft.counts import count
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.runtime.threads import run_in_thread
 from multiraft.status import HostHealth, HostShare
 from multiraft.types import GroupId, KeyRange

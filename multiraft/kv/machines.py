@@ -12,8 +12,8 @@ import attrs
 from multiraft.admin.app import make_app
 from multiraft.admin.serve import open_door, serving
 from multiraft.cluster import ClusterConfig, open_node
+from multiraft.engine.host.factory import AnyFactory
 from multiraft.errors import ConfigError
-from multiraft.host.factory import AnyFactory
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.http.access import access_warnings, key_guard
 from multiraft.kv.http.app import guard_keys

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from multiraft.admin.memory import Pool, Reservation
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Database, Seen
 
 Size = Callable[[Sequence[Any]], int]

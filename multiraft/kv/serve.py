@@ -14,8 +14,8 @@ from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.admin.serve import Door, address_of, listening, open_door, serving
 from multiraft.cluster import Dismissed, PeersConfig, Site
 from multiraft.config import HostConfig
+from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError
-from multiraft.host.host import Host
 from multiraft.kv import types
 from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
 from multiraft.kv.functions import PREFIX, namespaced

@@ -9,8 +9,8 @@ import cbor2
 import trio
 
 from multiraft.admin import metrics
-from multiraft.host.asking import ask_each
-from multiraft.host.host import Host
+from multiraft.engine.host.asking import ask_each
+from multiraft.engine.host.host import Host
 
 READY: Final = "machine-ready"
 METRICS: Final = "machine-metrics"

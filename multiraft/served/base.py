@@ -14,8 +14,8 @@ import trio
 from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
+from multiraft.engine.groups.admission import Ticket
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
-from multiraft.groups.admission import Ticket
 from multiraft.records import Decoder
 from multiraft.remote import wire
 from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping, SlowDown, Withdraw
@@ -53,7 +53,7 @@ class BaseService(ABC):
     ) -> None:
         self._node, self._host, self._not_ready = node, node.cluster.host, not_ready
         self.guide, self.memory, self.request_bytes = guide, memory, request_bytes
-        self.admission = self._host._scheduler.admission
+        self.admission = self._host.upper.engine.admission
         self._slow_down: bytes | None = None
         self._slow_down_at = -inf
         self._decoding, self._polls = trio.CapacityLimiter(1), set[trio.CancelScope]()

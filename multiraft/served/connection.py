@@ -24,10 +24,10 @@ from multiraft.admin.memory import (
 )
 from multiraft.admin.memory import STALL_S as READER_STALL_S
 from multiraft.admin.upgrade import Upgraded
+from multiraft.engine.groups.admission import DELAY_S_MIN, Ticket
+from multiraft.engine.groups.admitted import GIVEN
+from multiraft.engine.host.unexpected import log_unexpected
 from multiraft.errors import HostClosed, ProposalDropped
-from multiraft.groups.admission import DELAY_S_MIN, Ticket
-from multiraft.groups.admitted import GIVEN
-from multiraft.host.unexpected import log_unexpected
 from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
 from multiraft.remote.messages import AskForHints, Cancel, Message, Withdraw

@@ -15,10 +15,9 @@ from multiraft.admin.guard import is_loopback
 from multiraft.cluster.planning.writers import SoleHost
 from multiraft.cluster.routing.router import Router
 from multiraft.config import normalize_address
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError
 from multiraft.failover import is_numeric, split
-from multiraft.groups.later import Later
-from multiraft.host.handover import has_lagging_target, transfer_all
 from multiraft.remote.driver import Job
 from multiraft.remote.messages import Hint, Message
 from multiraft.types import GroupId
@@ -109,7 +108,7 @@ class Guide:
         has_all = self._peers and (not router.has_table or len(self._peers()) < router.settings.copies)
         if has_all and self.host.config.balance_leaders and not self.host.slow:
             # A host that is throttled, or shares its core, is at its limit with little CPU time.
-            cpu = 1.0 if self.host._scheduler.slowness.is_late else (cpu_s - self._cpu_s) / span_s
+            cpu = 1.0 if self.host.upper.engine.passes_are_late() else (cpu_s - self._cpu_s) / span_s
             self.sole.hear(own / span_s, others / span_s, cpu, now)
         else:
             self.sole = SoleHost()
@@ -123,16 +122,16 @@ class Guide:
         has_clients = self.looks and trio.current_time() <= self._looked_at + 2 * LOOK_S
         if not (has_clients and self.host.config.forward_proposals):  # without that, only a leader serves
             return
-        scheduler, self._peers, self.sole = self.host._scheduler, None, SoleHost()
+        engine, self._peers, self.sole = self.host.upper.engine, None, SoleHost()
         with trio.move_on_after(SEND_ON_S):  # else the host that was restarted last would get none
-            while any(map(has_lagging_target, scheduler.leading)):  # noqa: ASYNC110 - once in a host's life
+            while engine.has_lagging_successors():  # noqa: ASYNC110 - once in a host's life
                 await trio.sleep(QUIET_S)
         with trio.move_on_after(SEND_ON_S):
-            seen, led = None, len(scheduler.leading)
-            await transfer_all(scheduler, self.host._calls.farewell)
-            if 0 < led <= len(scheduler.leading):  # it is alone, or the others stop too
+            seen, led = None, engine.count_leaders()
+            await engine.transfer_leaders()
+            if 0 < led <= engine.count_leaders():  # it is alone, or the others stop too
                 return
-            while seen != (self.looks, sum(self.calls)) or scheduler.admission.running:
+            while seen != (self.looks, sum(self.calls)) or engine.admission.running:
                 seen = self.looks, sum(self.calls)
                 await trio.sleep(QUIET_S)
 

@@ -10,18 +10,18 @@ from collections.abc import Sequence
 
 from multiraft.admin.memory import POOL_BYTES, MemoryBudget
 from multiraft.cluster.machine.answers import estimated_bytes
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 
 
 class ResultBudget:
     """Implements `Replies`."""
 
     def __init__(self, host: Host, memory: MemoryBudget) -> None:
-        self._scheduler, self._calls, self._memory = host._scheduler, host._calls, memory
+        self._engine, self._memory = host.upper.engine, memory
 
     def attach(self) -> None:
         """For as long as the host is open."""
-        self._scheduler.replies = self
+        self._engine.attach_replies(self)
 
     def size_of(self, results: Sequence[object]) -> int:
         return sum([estimated_bytes(each) for each in results if each is not None])
@@ -29,5 +29,5 @@ class ResultBudget:
     def is_full(self) -> bool:
         """Nobody waits for a stalled client. It is disconnected if its replies outgrow the budget."""
         memory = self._memory
-        excess = memory.replies.used + memory.unread + self._calls.late_bytes - POOL_BYTES
+        excess = memory.replies.used + memory.unread + self._engine.unsent_answer_bytes() - POOL_BYTES
         return excess >= 0 and excess >= sum(memory.stalled.values()) + memory.replies.stalled_bytes()

@@ -15,9 +15,9 @@ from multiraft.admin.web import HttpApp
 from multiraft.cluster import Node, requests
 from multiraft.cluster.model.arguments import check_range
 from multiraft.cluster.routing.parts import ask_range, probable_end
+from multiraft.engine.host.unexpected import contained
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
-from multiraft.host.unexpected import contained
 from multiraft.logs import get_logger
 from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire

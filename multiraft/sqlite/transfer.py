@@ -11,8 +11,8 @@ from typing import Final
 
 from multiraft.backup import BackupIndex, groups_in, read_index
 from multiraft.database_errors import Abort
+from multiraft.engine.host.saved import saved_heads, state_chunks
 from multiraft.errors import ConfigError, SnapshotInvalid
-from multiraft.host.saved import saved_heads, state_chunks
 from multiraft.runtime import system
 from multiraft.sqlite import rules
 from multiraft.sqlite.connection import PAGE_BYTES

@@ -12,9 +12,9 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from multiraft.cluster import Cluster
+from multiraft.engine.groups.contract import has_store
+from multiraft.engine.host.factory import AnyFactory, takes_data_dir
 from multiraft.errors import MultiraftError, StateMachineFailed
-from multiraft.groups.contract import has_store
-from multiraft.host.factory import AnyFactory, takes_data_dir
 from multiraft.interfaces import StateMachine
 from multiraft.testing.replicas import Replicas
 from multiraft.testing.runs import REPLICAS, Report, Run, run_seeds

@@ -39,8 +39,8 @@ import cbor2
 from multiraft import counts
 from multiraft.cluster.machine.machines import wants_moments
 from multiraft.database_errors import ABORTED
-from multiraft.groups.contract import LAZY
-from multiraft.host.factory import AnyFactory, takes_data_dir, with_data_dir
+from multiraft.engine.groups.contract import LAZY
+from multiraft.engine.host.factory import AnyFactory, takes_data_dir, with_data_dir
 from multiraft.interfaces import Machines, StateMachine
 from multiraft.size_hooks import measured
 from multiraft.testing.receipts import check_receipts, with_moments, with_tokens

@@ -39,8 +39,8 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.engine.host import host as host_module
 from multiraft.errors import outcome_unknown
-from multiraft.host import host as host_module
 from tests.api.programs import (
     PATIENCE_S,
     Ledger,

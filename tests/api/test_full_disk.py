@@ -22,7 +22,7 @@ from multiraft import (
     StorageFull,
     open_host,
 )
-from multiraft.host import handover
+from multiraft.engine.host import handover
 from multiraft.interfaces import File
 from multiraft.storage.files import OsFiles
 from tests.api.programs import (

@@ -21,9 +21,9 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.unions import NOT_TAKEN_IN
 from multiraft.error_kinds import Kind
-from multiraft.groups.later import Later
-from multiraft.groups.unions import NOT_TAKEN_IN
 from multiraft.types import KeyRange
 from tests.api.programs import (
     PATIENCE_S,
@@ -159,7 +159,7 @@ async def test_an_aborted_merge_is_repeated_and_callers_proceed_in_between(tmp_p
 async def test_a_merge_outlasts_a_replica_that_lags_and_then_counts_as_silent(tmp_path, monkeypatch):
     verdicts = [None, *[Kind.REPLICA_UNREACHABLE.text("member 2")] * 2]
     monkeypatch.setattr(
-        "multiraft.membership.merges._silent", lambda _: verdicts.pop(0) if verdicts else None
+        "multiraft.engine.membership.merges._silent", lambda _: verdicts.pop(0) if verdicts else None
     )
     async with open_host(host_config(tmp_path, "a"), lambda _: Accounts()) as host:
         left, _, _ = await lagging_pair(host, attempts=1)
@@ -278,7 +278,9 @@ async def test_a_group_is_not_forced_while_its_merged_state_cannot_be_made_durab
 
 async def test_a_group_that_ends_at_a_start_is_not_taken_for_one_whose_log_is_lost(tmp_path, monkeypatch):
     config = host_config(tmp_path, "a", listen=f"127.0.0.1:{free_ports(1)[0]}")
-    monkeypatch.setattr("multiraft.host.unions._Ending.delete", lambda _: None)  # so it gets no tombstone
+    monkeypatch.setattr(
+        "multiraft.engine.host.unions._Ending.delete", lambda _: None
+    )  # so it gets no tombstone
     async with open_host(config, lambda _: Accounts()) as host:
         left, right = await host.create_group(7), await host.create_group(8)
         await right.propose(change(zoe=1))

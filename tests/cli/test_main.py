@@ -232,7 +232,7 @@ def test_help_shows_examples_and_they_are_right() -> None:
     assert count > 30
 
 
-SERVERS = {"quart", "hypercorn", "structlog", "rocksdict", "multiraft.host.host"}
+SERVERS = {"quart", "hypercorn", "structlog", "rocksdict", "multiraft.engine.host.host"}
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 import time
 
 from multiraft.admin.memory import MemoryBudget
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Database
 from multiraft.ranges.remote.client.client import RemoteBackend
 from multiraft.ranges.remote.client.hosts import DatabaseHosts

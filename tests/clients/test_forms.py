@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft import NoLeader, OutcomeUnknown, ProposalDropped
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Abort, IdempotencyError, TransactionTooLarge, WatchConflict, function
 from multiraft.ranges.backup import snapshots
 from multiraft.ranges.everyday import bulk

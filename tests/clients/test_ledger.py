@@ -16,7 +16,7 @@ import httpx
 import pytest
 
 from tests.formats.test_rolling import eventually, get
-from tests.test_tutorial import BLOCK, ROOT, Block, Reader
+from tests.pages.test_tutorial import BLOCK, ROOT, Block, Reader
 
 BLOCKS = [
     Block(kind or key, title or terminal, text)

@@ -12,7 +12,7 @@ import trio
 from multiraft import NoLeader, OutcomeUnknown
 from multiraft.cluster.client import ClusterClient
 from multiraft.database_errors import Restart
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Abort, AccessDenied, Conflict, FunctionFailed, UnknownFunction, function
 from multiraft.ranges.model.commands import Forget
 from multiraft.ranges.model.limits import TIME_MAX

@@ -27,9 +27,9 @@ from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing import verbs
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
+from multiraft.engine.raft.confchange import restore as configuration_of
 from multiraft.interfaces import StateMachine
-from multiraft.raft.confchange import restore as configuration_of
 from multiraft.types import Entry, GroupId, Role
 from tests.host.helpers import config
 

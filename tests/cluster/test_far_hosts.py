@@ -14,11 +14,11 @@ from multiraft.cluster.control.addresses import awaits_folder
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.planning.notices import Room
 from multiraft.cluster.whole import described_whole
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.host.health import ALIVE
+from multiraft.engine.peers.roll_call import ROLL_CALL
 from multiraft.errors import HostUnreachable
-from multiraft.groups.host_state import as_keeper
-from multiraft.host.health import ALIVE
 from multiraft.messages import Hello, Lane
-from multiraft.peers.roll_call import ROLL_CALL
 from multiraft.protocols import PROTOCOL_NEWEST
 from multiraft.ranges import function
 from multiraft.storage.memory import MemoryFiles

@@ -10,7 +10,7 @@ from multiraft.cluster.control import provisioning, reconciler
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.news import News
 from multiraft.cluster.model.table import GroupRow, Table
-from multiraft.membership.merges import Merges
+from multiraft.engine.membership.merges import Merges
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import reshape, until
 from tests.ranges.simulated_cluster import simulated

@@ -10,7 +10,7 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing import verbs
 from multiraft.cluster.routing.routes import CALL
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.messages import Appends
 from tests.cluster.tenant_fleet import isolate, start
 from tests.ranges.hosts import reshape

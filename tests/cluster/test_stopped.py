@@ -16,9 +16,9 @@ from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice, Room
 from multiraft.cluster.planning.placement import choose_hosts
-from multiraft.groups.guard import Call
-from multiraft.host import readiness
-from multiraft.membership import conf_change
+from multiraft.engine.groups.guard import Call
+from multiraft.engine.host import readiness
+from multiraft.engine.membership import conf_change
 from multiraft.testing.simulator.node import HERE
 from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start

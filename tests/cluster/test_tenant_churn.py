@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from multiraft.cluster.model.allocation import Allocation
-from multiraft.membership import witnesses
+from multiraft.engine.membership import witnesses
 from tests.cluster.tenant_fleet import start
 from tests.ranges.simulated_cluster import simulated
 

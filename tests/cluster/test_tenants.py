@@ -27,10 +27,10 @@ from multiraft.cluster.control import provisioning
 from multiraft.cluster.machine.machines import pack
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.routes import CALL
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
-from multiraft.membership.merges import Merges
-from multiraft.membership.splits import Splits
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
+from multiraft.engine.membership.merges import Merges
+from multiraft.engine.membership.splits import Splits
 from multiraft.storage.memory import MemoryFiles
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start, take
 from tests.ranges.hosts import reshape, until

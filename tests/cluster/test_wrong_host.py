@@ -5,8 +5,8 @@ import pytest
 import trio
 
 from multiraft import HostUnreachable, MultiraftError
-from multiraft.groups.later import Later
-from multiraft.groups.waiters import TaskWaiter
+from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.waiters import TaskWaiter
 from multiraft.messages import JoinRequest, Lane, Pulse
 from multiraft.testing.simulator.database import DatabaseProcess
 from tests.ranges.hosts import until

@@ -7,7 +7,7 @@ import trio
 from multiraft import Entry, HostConfig, KeyRange, Role, StateMachine
 from multiraft.cluster.machine.machines import DIRECTORY, guarded, machines_of
 from multiraft.cluster.machine.standing import present
-from multiraft.environment import MemoryDeparted
+from multiraft.engine.environment import MemoryDeparted
 from multiraft.storage.memory import MemoryFiles
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.testing.simulator.process import DATA_DIR

@@ -6,6 +6,9 @@ from collections.abc import Callable
 
 import attrs
 
+from multiraft.engine.raft.core import CoreConfig, RaftRole
+from multiraft.engine.raft.runs import UNLIMITED
+from multiraft.engine.raft.trace import MESSAGE_NAMES, ROLE_NAMES
 from multiraft.errors import MultiraftError
 from multiraft.messages import (
     ConfChange,
@@ -16,9 +19,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import CoreConfig, RaftRole
-from multiraft.raft.runs import UNLIMITED
-from multiraft.raft.trace import MESSAGE_NAMES, ROLE_NAMES
 from multiraft.types import MemberId, ReadMode
 from tests.conformance import describe
 from tests.conformance.datadriven import Argument, Directive

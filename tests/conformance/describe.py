@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from multiraft.engine.raft.ready import ReadState, Ready
+from multiraft.engine.raft.trace import MESSAGE_NAMES, ROLE_NAMES
 from multiraft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -17,8 +19,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.ready import ReadState, Ready
-from multiraft.raft.trace import MESSAGE_NAMES, ROLE_NAMES
 from multiraft.types import MemberId
 
 __all__ = [

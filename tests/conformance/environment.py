@@ -14,6 +14,8 @@ from dataclasses import replace
 
 import attrs
 
+from multiraft.engine.raft.core import CoreConfig, Level, Raft
+from multiraft.engine.raft.ready import Ready
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.messages import (
     APPEND_THREAD,
@@ -26,8 +28,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import CoreConfig, Level, Raft
-from multiraft.raft.ready import Ready
 from multiraft.types import MemberId
 from tests.conformance import describe
 from tests.raft.memory import MemoryLog

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from multiraft.raft.confchange import Membership, enter_joint, leave_joint, simple
-from multiraft.raft.failures import ConfChangeRefused
-from multiraft.raft.quorum import INFINITE, VoteResult, joint_vote, majority_index, majority_vote
-from multiraft.raft.tracker import Tracker
+from multiraft.engine.raft.confchange import Membership, enter_joint, leave_joint, simple
+from multiraft.engine.raft.failures import ConfChangeRefused
+from multiraft.engine.raft.quorum import INFINITE, VoteResult, joint_vote, majority_index, majority_vote
+from multiraft.engine.raft.tracker import Tracker
 from multiraft.types import Index, MemberId
 from tests.conformance.datadriven import Directive
 from tests.conformance.describe import parse_conf_changes

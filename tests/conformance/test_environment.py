@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.ready import ReadState, Ready
 from multiraft.messages import (
     APPEND_THREAD,
     ConfChange,
@@ -15,7 +16,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.ready import ReadState, Ready
 from tests.conformance import describe
 from tests.conformance.commands import Interaction
 from tests.conformance.datadriven import parse

@@ -1,7 +1,7 @@
 """The migration keeps all state of the first release.
 
 The state before is decoded here, from that release's layouts. The state after is decoded as a host does.
-Neither uses `multiraft.host.upgrade`.
+Neither uses `multiraft.engine.host.upgrade`.
 """
 
 import json
@@ -18,10 +18,10 @@ import pytest
 from rocksdict import Options, Rdict
 
 from multiraft import Member, Role
-from multiraft.groups.forced import Forced
-from multiraft.groups.members import Change, Membership, Step, Verb
-from multiraft.groups.meta import GroupMeta
-from multiraft.host.tombstones import Tombstones
+from multiraft.engine.groups.forced import Forced
+from multiraft.engine.groups.members import Change, Membership, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.host.tombstones import Tombstones
 from multiraft.messages import ConfChange, ConfState, EntryKind, HardState, Run, Snapshot
 from multiraft.storage.files import OsFiles
 from multiraft.storage.snapshots import SnapshotFiles

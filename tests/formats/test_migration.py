@@ -24,8 +24,8 @@ from multiraft import (
     StorageFull,
     open_host,
 )
-from multiraft.host.upgrade.directory import upgrade_directory
-from multiraft.host.upgrade.records import convert_command
+from multiraft.engine.host.upgrade.directory import upgrade_directory
+from multiraft.engine.host.upgrade.records import convert_command
 from multiraft.storage.files import OsFiles
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles

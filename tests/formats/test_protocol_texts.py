@@ -4,8 +4,8 @@ import pytest
 
 from multiraft.cluster.bootstrap import join
 from multiraft.cluster.planning import presence
+from multiraft.engine.groups import halves, members, proposals, unions
 from multiraft.error_kinds import Kind
-from multiraft.groups import halves, members, proposals, unions
 from multiraft.transport import handshake
 
 RELEASED = [

@@ -9,12 +9,12 @@ from multiraft import HostClosed, OutcomeUnknown, ProposalDropped
 from multiraft.admin import metrics
 from multiraft.admin.health import host_health
 from multiraft.cli.status import verdict_line
-from multiraft.groups.admission import LIMIT_FIRST, WARM_S, Admission
-from multiraft.groups.slack import Slack
+from multiraft.engine.groups.admission import LIMIT_FIRST, WARM_S, Admission
+from multiraft.engine.groups.slack import Slack
+from multiraft.engine.scheduler import scheduler
 from multiraft.remote.lanes import Lane
 from multiraft.remote.link import CALLS, READS, Request
 from multiraft.remote.messages import Ping, SlowDown
-from multiraft.scheduler import scheduler
 from tests.clients.network import Network
 from tests.groups.passes import Passes
 from tests.ranges.hosts import add, until

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 import trio
 
-from multiraft.groups.admission import LIMIT_FIRST, Admission
+from multiraft.engine.groups.admission import LIMIT_FIRST, Admission
 from multiraft.runtime.patience import NEWEST, OLDEST, Patience
 from tests.groups.passes import Passes
 from tests.ranges.simulated_cluster import simulated

@@ -8,11 +8,11 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from multiraft import KeyRange, Member, ReadMode, errors
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.unions import Freeze, Thaw, Unite
 from multiraft.error_kinds import Kind, kind_of
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.messages import MessageType, Run
 from multiraft.protocols import KEYS_PROTOCOL
 from tests.host.test_forced_merges import TERM, hear

@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 
 from multiraft import GroupFailed, LaterVersion, SnapshotInvalid, StateMachineFailed
-from multiraft.groups.causes import is_storage_error
-from multiraft.groups.guard import PromiseBroken, caught, failure_in
+from multiraft.engine.groups.causes import is_storage_error
+from multiraft.engine.groups.guard import PromiseBroken, caught, failure_in
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,11 @@ import attrs
 import pytest
 
 from multiraft import KeyRange, Member, MembershipRejected
-from multiraft.groups.forced import Forced
-from multiraft.groups.halves import Half, Split
-from multiraft.groups.members import SEALED, Change, Membership, Step, Verb
-from multiraft.groups.meta import GroupMeta, Origin
-from multiraft.groups.unions import FROZEN, NOT_DONE_WITH, Freeze, Gone, Thaw, Union, Unite
+from multiraft.engine.groups.forced import Forced
+from multiraft.engine.groups.halves import Half, Split
+from multiraft.engine.groups.members import SEALED, Change, Membership, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta, Origin
+from multiraft.engine.groups.unions import FROZEN, NOT_DONE_WITH, Freeze, Gone, Thaw, Union, Unite
 from multiraft.messages import ConfChange
 from multiraft.types import Role
 

@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from multiraft import Member, Role
-from multiraft.groups import digests
-from multiraft.groups.digests import Digest, differing_keys, uncommon_blocks
-from multiraft.groups.meta import GroupMeta
-from multiraft.host.check.verdict import Answer, compare, suspects, trusted
+from multiraft.engine.groups import digests
+from multiraft.engine.groups.digests import Digest, differing_keys, uncommon_blocks
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.host.check.verdict import Answer, compare, suspects, trusted
 
 
 def read(chunks, listed=()):

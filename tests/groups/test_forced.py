@@ -6,10 +6,10 @@ import attrs
 import pytest
 
 from multiraft import KeyRange, Member, MembershipRejected, Role, SnapshotInvalid
-from multiraft.groups.forced import Forced, point_of
-from multiraft.groups.members import Membership
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.unions import Freeze, Union
+from multiraft.engine.groups.forced import Forced, point_of
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.unions import Freeze, Union
 from multiraft.messages import Snapshot
 
 BEFORE = Membership(

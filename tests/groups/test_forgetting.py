@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from multiraft.errors import MembershipRejected
-from multiraft.groups.forced import Forced
-from multiraft.groups.formats import FORMAT
-from multiraft.groups.halves import Split
-from multiraft.groups.members import (
+from multiraft.engine.groups.forced import Forced
+from multiraft.engine.groups.formats import FORMAT
+from multiraft.engine.groups.halves import Split
+from multiraft.engine.groups.members import (
     FORGETS_SINCE,
     MEMBER_ID_MAX,
     PICK_SPAN,
@@ -20,6 +19,7 @@ from multiraft.groups.members import (
     pick_id,
     predefined,
 )
+from multiraft.errors import MembershipRejected
 from multiraft.messages import ConfChange
 from multiraft.types import Member, MemberId, Role
 

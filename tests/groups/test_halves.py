@@ -7,9 +7,9 @@ from typing import Any
 import attrs
 import pytest
 
+from multiraft.engine.groups.halves import HALVES_MAX, Half, Split
+from multiraft.engine.groups.members import Change, Membership, Step, Verb, predefined
 from multiraft.errors import MembershipRejected
-from multiraft.groups.halves import HALVES_MAX, Half, Split
-from multiraft.groups.members import Change, Membership, Step, Verb, predefined
 from multiraft.messages import ConfChange
 from multiraft.types import KeyRange, Member, Role
 

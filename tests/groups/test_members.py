@@ -7,10 +7,10 @@ from collections.abc import Callable
 import cbor2
 import pytest
 
+from multiraft.engine.groups.formats import FORMAT
+from multiraft.engine.groups.members import Change, Membership, Step, Verb, predefined
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.errors import ConfigError, LaterVersion, MembershipRejected
-from multiraft.groups.formats import FORMAT
-from multiraft.groups.members import Change, Membership, Step, Verb, predefined
-from multiraft.groups.meta import GroupMeta
 from multiraft.messages import ConfChange, ConfChangeType, ConfState
 from multiraft.types import Member, Role
 

@@ -6,6 +6,8 @@ from itertools import permutations
 
 import pytest
 
+from multiraft.engine.groups.budget import Budget
+from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED, RUN_BYTES_MAX, TRIES_MAX, ProposalTable
 from multiraft.errors import (
     GroupMerged,
     HostClosed,
@@ -16,8 +18,6 @@ from multiraft.errors import (
     OutcomeUnknown,
     ProposalDropped,
 )
-from multiraft.groups.budget import Budget
-from multiraft.groups.proposals import LEADERSHIP_CHANGED, RUN_BYTES_MAX, TRIES_MAX, ProposalTable
 from multiraft.messages import EntryKind, Run
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from multiraft.engine.groups.reads import ROUNDS_MAX, ReadTable
 from multiraft.errors import NoLeader
-from multiraft.groups.reads import ROUNDS_MAX, ReadTable
 from tests.groups.test_proposals import Recorder
 
 

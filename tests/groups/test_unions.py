@@ -5,10 +5,9 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from multiraft.errors import MembershipRejected
-from multiraft.groups.halves import Half
-from multiraft.groups.members import Change, Membership, Step, Verb, predefined
-from multiraft.groups.unions import (
+from multiraft.engine.groups.halves import Half
+from multiraft.engine.groups.members import Change, Membership, Step, Verb, predefined
+from multiraft.engine.groups.unions import (
     FROZEN,
     NOT_DONE_WITH,
     UNIONS_MAX,
@@ -19,6 +18,7 @@ from multiraft.groups.unions import (
     Union,
     Unite,
 )
+from multiraft.errors import MembershipRejected
 from multiraft.messages import ConfChange
 from multiraft.types import KeyRange, Member, Role
 

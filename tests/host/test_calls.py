@@ -21,9 +21,9 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
-from multiraft.groups.later import Later
-from multiraft.host.call_frames import WORDS_MAX
-from multiraft.host.farewell import CLOSES
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.call_frames import WORDS_MAX
+from multiraft.engine.host.farewell import CLOSES
 from multiraft.messages import Lane
 from tests.host.helpers import cluster, config, journals
 from tests.transport.proxy import proxied
@@ -298,7 +298,7 @@ async def test_calls_beyond_the_bound_wait_and_lose_no_place(
             await a.call(b.address, "hold", b"never")
 
     impatient = trio.CancelScope()
-    monkeypatch.setattr("multiraft.host.calls.CALLS_MAX", 2)
+    monkeypatch.setattr("multiraft.engine.host.calls.CALLS_MAX", 2)
     async with cluster(tmp_path, 2) as (a, b):
         b.answer("hold", hold)
         b.answer("upper", upper)

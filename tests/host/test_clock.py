@@ -12,8 +12,8 @@ import trio
 import trio.testing
 
 from multiraft import open_host
-from multiraft.host import clock, runner
-from multiraft.host.clock import HostClock, suspended_s
+from multiraft.engine.host import clock, runner
+from multiraft.engine.host.clock import HostClock, suspended_s
 from tests.api.programs import Ledger, host_config, until
 
 

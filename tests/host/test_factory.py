@@ -7,7 +7,7 @@ import trio
 
 from multiraft import ConfigError, DataDirInUse, HostConfig, open_host
 from multiraft.cluster import ClusterConfig, open_cluster
-from multiraft.host.factory import load_factory, opened_factory
+from multiraft.engine.host.factory import load_factory, opened_factory
 from multiraft.ranges import open_database
 from multiraft.ranges.state.shared import SharedState
 from multiraft.storage.files import OsFiles
@@ -109,6 +109,6 @@ PASSING = [
 @pytest.mark.parametrize("decorate", [lambda factory: factory, logged])
 @pytest.mark.parametrize("factory", [*SUPPLYING, *PASSING])
 def test_a_wrapper_gets_the_directory_unless_it_supplies_one(tmp_path, monkeypatch, factory, decorate):
-    monkeypatch.setattr("multiraft.host.factory.load_callable", lambda *_: decorate(factory))
+    monkeypatch.setattr("multiraft.engine.host.factory.load_callable", lambda *_: decorate(factory))
     with opened_factory(load_factory("app:machines", "machines"), str(tmp_path)) as machines:
         assert machines(7) == (7, "own" if factory in SUPPLYING else tmp_path)

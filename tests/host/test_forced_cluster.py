@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MemberForgotten
-from multiraft.groups.group import Group
 from multiraft.messages import Hello
 from multiraft.storage.memory import MemoryFiles
 from multiraft.types import Role

@@ -9,11 +9,11 @@ from contextlib import nullcontext
 
 import pytest
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.logged import freezes_of, may_merge
+from multiraft.engine.groups.members import Change
+from multiraft.engine.groups.unions import Freeze, Merging, Thaw, Unite
 from multiraft.errors import GroupFailed, GroupMerged, MembershipRejected, SnapshotUnavailable
-from multiraft.groups.group import Group
-from multiraft.groups.logged import freezes_of, may_merge
-from multiraft.groups.members import Change
-from multiraft.groups.unions import Freeze, Merging, Thaw, Unite
 from multiraft.interfaces import StateMachine
 from multiraft.messages import EntryKind, MessageType, Run
 from multiraft.types import Entry

@@ -8,11 +8,11 @@ from typing import cast
 import cbor2
 import pytest
 
-from multiraft.environment import MemoryDeparted
+from multiraft.engine.environment import MemoryDeparted
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import predefined
+from multiraft.engine.host.founding import Founding, Here, Plan, Told, judge
 from multiraft.errors import ConfigError
-from multiraft.groups.group import Group
-from multiraft.groups.members import predefined
-from multiraft.host.founding import Founding, Here, Plan, Told, judge
 from multiraft.messages import Hello
 from multiraft.types import DIRECTORY, Member
 

@@ -216,7 +216,7 @@ def rows():
 @pytest.mark.parametrize(("hook", "kind", "blocking", "threads"), [*rows()])
 async def test_a_faulty_hook_troubles_only_its_group(tmp_path, monkeypatch, hook, kind, blocking, threads):
     for module in ("groups.guard", "liveness.stalls"):
-        monkeypatch.setattr(f"multiraft.{module}.SLOW_S", SLOW_S)
+        monkeypatch.setattr(f"multiraft.engine.{module}.SLOW_S", SLOW_S)
     make_rig, trigger, effect, *named = HOOKS[hook]
     rig, fault, errors, seen = make_rig(), Fault(hook, kind), [], set()
 

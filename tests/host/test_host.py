@@ -35,10 +35,10 @@ from multiraft import (
     TransferFailed,
     open_host,
 )
-from multiraft.host.open import open_host as open_engine
-from multiraft.host.tombstones import NAME as TOMBSTONES
+from multiraft.engine.host.open import open_host as open_engine
+from multiraft.engine.host.tombstones import NAME as TOMBSTONES
+from multiraft.engine.peers.sender import Sender
 from multiraft.messages import Message, MessageType
-from multiraft.peers.sender import Sender
 from multiraft.storage.files import OsFiles
 from multiraft.types import GroupId
 from tests.host.helpers import cluster, config, create, leader_of, members, until

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from multiraft.engine.host.identity import begin_anew, known_log_end, note_log_end, start_identity
 from multiraft.errors import StorageFailed
-from multiraft.host.identity import begin_anew, known_log_end, note_log_end, start_identity
 from multiraft.messages import HardState
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.store import Store

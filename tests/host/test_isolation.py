@@ -21,8 +21,8 @@ from multiraft import (
     StorageFailed,
     open_host,
 )
-from multiraft.groups.halves import Half
-from multiraft.queues.background import PATIENCE_S, has_room
+from multiraft.engine.groups.halves import Half
+from multiraft.engine.queues.background import PATIENCE_S, has_room
 from tests.api.programs import Accounts, host_config, until
 from tests.cluster.tenant_fleet import Lists, restart, start
 from tests.ranges import hosts as simulation

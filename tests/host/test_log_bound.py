@@ -13,7 +13,7 @@ import trio
 
 from multiraft import Entry, Group, Member
 from multiraft.cli.ports import free_ports
-from multiraft.snapshots.standing import INITIAL_INDEX
+from multiraft.engine.snapshots.standing import INITIAL_INDEX
 from tests.host.helpers import cluster, leader_of, until
 from tests.host.machines import Counter
 

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from multiraft import open_host
-from multiraft.host import process
-from multiraft.host.process import (
+from multiraft.engine.host import process
+from multiraft.engine.host.process import (
     GC_THRESHOLDS,
     MIDDLE_S,
     SWITCH_INTERVAL_S,

@@ -10,6 +10,8 @@ from collections.abc import Iterable
 
 import pytest
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.errors import (
     GroupExists,
     GroupFailed,
@@ -17,8 +19,6 @@ from multiraft.errors import (
     OutcomeUnknown,
     StateMachineFailed,
 )
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import (
     EntryKind,

@@ -11,14 +11,14 @@ from collections.abc import Callable
 
 import pytest
 
+from multiraft.engine.groups.forced import point_of
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.errors import (
     GroupExists,
     SnapshotInvalid,
     StateMachineFailed,
 )
-from multiraft.groups.forced import point_of
-from multiraft.groups.group import Group
-from multiraft.groups.meta import GroupMeta
 from multiraft.interfaces import SnapshotFile
 from multiraft.storage.importer import Importer
 from multiraft.storage.memory import MemoryFiles

@@ -6,7 +6,7 @@ from itertools import combinations, combinations_with_replacement
 import pytest
 
 from multiraft.backup import INDEX, BackupIndex, SavedRange, file_of, groups_in
-from multiraft.host.saved import RangeFile, complete_groups, overlapping, why_incomplete
+from multiraft.engine.host.saved import RangeFile, complete_groups, overlapping, why_incomplete
 from multiraft.runtime import system
 
 KEYS = [b"", b"b", b"c"]

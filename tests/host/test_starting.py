@@ -25,8 +25,8 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.waiters import TaskWaiter
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.waiters import TaskWaiter
 from tests.copies import copy_running
 from tests.host.helpers import cluster, config, create, journals, members, until
 from tests.host.machines import Journal

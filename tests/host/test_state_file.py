@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from multiraft import ReadMode, open_host
+from multiraft.engine.host.identity import Identity, forget_promise, start_identity
+from multiraft.engine.host.replace import replace_file
 from multiraft.errors import ClusterMismatch, StorageFailed
-from multiraft.host.identity import Identity, forget_promise, start_identity
-from multiraft.host.replace import replace_file
 from multiraft.storage.memory import MemoryFiles
 from tests.host.helpers import config, journals, until
 

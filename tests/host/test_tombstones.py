@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.environment import Merged
+from multiraft.engine.environment import Merged
+from multiraft.engine.host import tombstones
+from multiraft.engine.host.replace import read_file, replace_file
+from multiraft.engine.host.tombstones import Tombstones
 from multiraft.errors import StorageFailed, StorageFull
-from multiraft.host import tombstones
-from multiraft.host.replace import read_file, replace_file
-from multiraft.host.tombstones import Tombstones
 from multiraft.storage.files import OsFiles
 from multiraft.storage.memory import MemoryFiles
 

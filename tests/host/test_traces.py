@@ -17,7 +17,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from multiraft import ConfigError, Group, Host, NoLeader, open_host
-from multiraft.groups.probes import AT_ONCE
+from multiraft.engine.groups.probes import AT_ONCE
 from tests.host.gate import Gate, Gated, GatedFiles
 from tests.host.helpers import PATIENT, cluster, config, create, journals, leader_of, until
 from tests.host.machines import Journal
@@ -179,7 +179,7 @@ async def test_without_opentelemetry_a_host_says_what_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
-    monkeypatch.delitem(sys.modules, "multiraft.host.telemetry", raising=False)
+    monkeypatch.delitem(sys.modules, "multiraft.engine.host.telemetry", raising=False)
     with pytest.raises(ConfigError, match=r"traces_per_s.*extra `traces`"):
         async with open_host(config(tmp_path, traces_per_s=1), journals):
             pass

@@ -9,8 +9,8 @@ from __future__ import annotations
 import cbor2
 import pytest
 
+from multiraft.engine.groups.formats import FORMAT
 from multiraft.errors import CorruptRecord, LaterVersion
-from multiraft.groups.formats import FORMAT
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import ConfChange, EntryKind, Hello, MessageType, Run, Snapshot
 from multiraft.storage import format as log_format

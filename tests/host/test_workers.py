@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from multiraft.host.workers import HOST_TIMES, TURN_S, RightOfWay
+from multiraft.engine.host.workers import HOST_TIMES, TURN_S, RightOfWay
 
 CHUNKS = 25
 

@@ -9,8 +9,8 @@ import pytest
 from multiraft import NoLeader
 from multiraft.client import Client, ConditionFailed
 from multiraft.cluster import Node
+from multiraft.engine.groups.group import Group
 from multiraft.failover import CLUSTER_HEADER
-from multiraft.groups.group import Group
 from multiraft.kv.types import hashes, keys
 from multiraft.ranges import Pipeline
 from tests.kv.test_batch import WRITES

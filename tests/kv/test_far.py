@@ -17,11 +17,11 @@ from trio.testing import wait_all_tasks_blocked
 from multiraft.cli.demo.redis_door import RedisDoor
 from multiraft.cluster.model.news import News
 from multiraft.cluster.routing import router
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.halves import _Birth
+from multiraft.engine.host.host import Host
 from multiraft.errors import MembershipRejected, OutcomeUnknown
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
-from multiraft.host.halves import _Birth
-from multiraft.host.host import Host
 from multiraft.kv.config import RedisPort
 from multiraft.kv.http import app
 from multiraft.kv.http.answers import failure_of

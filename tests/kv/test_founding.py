@@ -17,8 +17,8 @@ from multiraft.cluster.bootstrap.directory import DirectoryFounding
 from multiraft.cluster.bootstrap.homes import STRANGE
 from multiraft.cluster.control.reconciler import Reconciler
 from multiraft.cluster.machine.machines import DIRECTORY, Directory
-from multiraft.groups.host_state import as_keeper
-from multiraft.groups.later import Later
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.groups.later import Later
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv

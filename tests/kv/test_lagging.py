@@ -16,11 +16,11 @@ import trio
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing import router
 from multiraft.cluster.routing.wire import Elsewhere, decode
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served
 from multiraft.messages import Envelope, Hello, Lane, MessageType, has_entries
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.reserve import Reserve
 from multiraft.types import Member
 from tests.kv.hosts import open_one, three_hosts, wait_ready

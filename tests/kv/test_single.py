@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.groups.proposals import listens
+from multiraft.engine.groups.proposals import listens
 from multiraft.kv.http.single import Singles
 from multiraft.kv.serve import Served
 from tests.kv.hosts import open_one, wait_ready

@@ -22,7 +22,7 @@ from multiraft.cluster.sizing import splitter
 from multiraft.cluster.sizing.sizes import GROWN_ENTRIES, Sizes, halving
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.cluster.sizing.uniter import Small
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.kv.ranges import Ranges
 from multiraft.ranges import KEY_BYTES_MAX
 from multiraft.types import KeyRange

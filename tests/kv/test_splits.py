@@ -20,10 +20,10 @@ from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.sizing import splitter, uniter
 from multiraft.cluster.sizing.splitter import Splitter
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
+from multiraft.engine.host.open import open_host
 from multiraft.errors import MembershipRejected
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
-from multiraft.host.open import open_host
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.types import hashes, strings

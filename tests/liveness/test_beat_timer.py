@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multiraft.liveness.beat_timer import BeatTimer
+from multiraft.engine.liveness.beat_timer import BeatTimer
 
 INTERVAL_S = 0.1
 

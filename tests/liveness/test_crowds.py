@@ -1,9 +1,9 @@
 """Work that is saved for each of many groups when they are created, lose a host or commit."""
 
-from multiraft.liveness.elections import CROWD
+from multiraft.engine.liveness.elections import CROWD
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.replication import TELLING_BEATS
 from multiraft.messages import Lane
-from multiraft.raft.core import RaftRole
-from multiraft.raft.replication import TELLING_BEATS
 from tests.scheduler.bench_host import Answer
 from tests.scheduler.many import Hosts
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
+from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import PLACED
-from multiraft.raft.core import RaftRole
 from tests.scheduler.many import Hosts
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from multiraft.liveness.leader_balance import SETTLE_TIMEOUTS
+from multiraft.engine.liveness.leader_balance import SETTLE_TIMEOUTS
+from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import PLACED
-from multiraft.raft.core import RaftRole
 from tests.scheduler.many import Hosts
 
 GROUPS = 30

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 
 import pytest
 
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb, predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.proposals import QueuedChange
-from multiraft.liveness.elections import LEARNER_TIMEOUTS
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb, predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.proposals import QueuedChange
+from multiraft.engine.liveness.elections import LEARNER_TIMEOUTS
+from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import Message, MessageType
-from multiraft.raft.core import RaftRole
 from multiraft.types import Member, Role
 from tests.scheduler.bench_host import Answer, BenchHost
 from tests.scheduler.many import Hosts

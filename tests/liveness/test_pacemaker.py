@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from multiraft.liveness.beat_timer import BeatTimer
+from multiraft.engine.liveness.beat_timer import BeatTimer
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.messages import PLACED
-from multiraft.raft.core import RaftRole
-from multiraft.scheduler.scheduler import Scheduler
 from tests.scheduler.many import Hosts
 
 STEP_S = 0.005

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from multiraft.liveness import session_changes as session_changes
-from multiraft.liveness.sessions import Session
-from multiraft.scheduler.scheduler import Scheduler
+from multiraft.engine.liveness import session_changes as session_changes
+from multiraft.engine.liveness.sessions import Session
+from multiraft.engine.scheduler.scheduler import Scheduler
 from tests.scheduler.many import Hosts
 
 GROUPS = 100

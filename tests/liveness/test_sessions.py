@@ -8,10 +8,10 @@ from typing import cast
 
 import pytest
 
-from multiraft.groups.group import Group
-from multiraft.liveness.sessions import PULSE_ROWS_MAX, Attachment, Session
+from multiraft.engine.groups.group import Group
+from multiraft.engine.liveness.sessions import PULSE_ROWS_MAX, Attachment, Session
+from multiraft.engine.peers.peer import Peer
 from multiraft.messages import PULSE_FIELDS, Pulse, Row
-from multiraft.peers.peer import Peer
 
 
 def session(first: int = 1) -> Session:

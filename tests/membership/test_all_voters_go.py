@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from multiraft import MemberRemoved, OutcomeUnknown, Role
-from multiraft.membership.conf_change import ConfChanges
+from multiraft.engine.membership.conf_change import ConfChanges
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.messages import MessageType
-from multiraft.scheduler.scheduler import Scheduler
 from tests.host.helpers import cluster, create, leader_of, until
 
 pytestmark = pytest.mark.slow

@@ -24,8 +24,8 @@ from multiraft import (
     TransferFailed,
     open_host,
 )
-from multiraft.groups.proposals import Waiter
-from multiraft.membership.joining import Joining
+from multiraft.engine.groups.proposals import Waiter
+from multiraft.engine.membership.joining import Joining
 from multiraft.messages import JoinRequest
 from multiraft.storage.files import OsFiles
 from multiraft.storage.inspect import Item, inspect_log

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from multiraft import Host, MembershipRejected, Role
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.waiters import TaskWaiter
-from multiraft.host.halves import may_come_back
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.waiters import TaskWaiter
+from multiraft.engine.host.halves import may_come_back
 from multiraft.protocols import FORGETS_PROTOCOL
 from multiraft.types import Member
 from tests.api.programs import Accounts, change

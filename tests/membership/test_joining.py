@@ -2,8 +2,8 @@
 
 import pytest
 
+from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.errors import MemberRemoved
-from multiraft.groups.members import Change, Step, Verb
 from multiraft.messages import (
     ConfChange,
     EntryKind,

@@ -3,11 +3,11 @@
 import attrs
 import pytest
 
-from multiraft.environment import Merged
+from multiraft.engine.environment import Merged
+from multiraft.engine.groups.logged import changes_above
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.unions import Freeze, Gone, Thaw, Union, Unite
 from multiraft.errors import GroupFailed, GroupMerged, GroupNotFound, MemberRemoved, OutcomeUnknown
-from multiraft.groups.logged import changes_above
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.unions import Freeze, Gone, Thaw, Union, Unite
 from multiraft.messages import MessageType, Run
 from multiraft.types import KeyRange
 from tests.host.test_forced_merges import LEFT, RIGHT, TERM, frozen_pair, hear

@@ -8,14 +8,14 @@ from typing import Any
 import attrs
 import pytest
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Thaw, Unite
+from multiraft.engine.membership import merges
+from multiraft.engine.membership.merges import Merges
 from multiraft.errors import GroupMerged, MembershipRejected
 from multiraft.events import MergeAborted
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Thaw, Unite
 from multiraft.interfaces import StateMachine
-from multiraft.membership import merges
-from multiraft.membership.merges import Merges
 from multiraft.messages import MessageType
 from multiraft.types import KeyRange, Member, Role
 from tests.host.machines import Journal

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from multiraft.groups.members import Change, Step, Verb
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.peers.peer import REFUSALS_AWAY_MAX, REFUSALS_MAX, Peer
 from multiraft.messages import EntryKind, Envelope, Hello, Lane, MessageType, ProposalRefused, Run
-from multiraft.peers.peer import REFUSALS_AWAY_MAX, REFUSALS_MAX, Peer
 from tests.scheduler.bench_host import BenchHost
 
 

@@ -7,12 +7,13 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import UNDER_WAY, Change, Membership, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.proposals import QueuedChange
+from multiraft.engine.membership.removal import LINGER_TIMEOUTS
+from multiraft.engine.raft.confchange import restore as configuration_of
 from multiraft.errors import MemberRemoved, MembershipRejected, NotLeader, OutcomeUnknown
-from multiraft.groups.group import Group
-from multiraft.groups.members import UNDER_WAY, Change, Membership, Step, Verb
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.proposals import QueuedChange
-from multiraft.membership.removal import LINGER_TIMEOUTS
 from multiraft.messages import (
     Beats,
     EntryKind,
@@ -25,7 +26,6 @@ from multiraft.messages import (
     Removal,
     Run,
 )
-from multiraft.raft.confchange import restore as configuration_of
 from multiraft.types import Member, Role
 from tests.scheduler.bench_host import Answer, BenchHost
 

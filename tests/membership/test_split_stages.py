@@ -3,11 +3,11 @@
 import attrs
 import pytest
 
-from multiraft.environment import Merged
+from multiraft.engine.environment import Merged
+from multiraft.engine.groups.halves import Half, Split
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.unions import Freeze, Unite
 from multiraft.errors import MembershipRejected
-from multiraft.groups.halves import Half, Split
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.unions import Freeze, Unite
 from multiraft.messages import EntryKind, MessageType, Run
 from tests.host.test_recovery import data_of
 from tests.scheduler.bench_host import Answer, BenchHost

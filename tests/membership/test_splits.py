@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.halves import NOT_AT_WORK, NOT_EVERYWHERE, Split
+from multiraft.engine.groups.members import Change
+from multiraft.engine.membership import splits
+from multiraft.engine.membership.splits import Splits
+from multiraft.engine.raft.progress import SNAPSHOT
 from multiraft.errors import MembershipRejected
-from multiraft.groups.group import Group
-from multiraft.groups.halves import NOT_AT_WORK, NOT_EVERYWHERE, Split
-from multiraft.groups.members import Change
 from multiraft.interfaces import StateMachine
-from multiraft.membership import splits
-from multiraft.membership.splits import Splits
 from multiraft.protocols import KEYS_PROTOCOL
-from multiraft.raft.progress import SNAPSHOT
 from multiraft.types import Entry, KeyRange
 from tests.host.machines import Journal
 from tests.scheduler.bench_host import BenchHost

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from multiraft import Group, Host, Member, Role, StagingStatus, TransferFailed, open_host
-from multiraft.groups.members import Change, Step, Verb, predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.proposals import QueuedChange
+from multiraft.engine.groups.members import Change, Step, Verb, predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.proposals import QueuedChange
 from multiraft.messages import MessageType
 from tests.host.helpers import cluster, config, create, journals, leader_of, until
 from tests.scheduler.bench_host import Answer, BenchHost

@@ -16,7 +16,7 @@ from unittest.mock import patch
 import trio
 
 from multiraft.cli.ports import free_ports
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.testing.simulator.world import Violation
 from tests.field.mishaps.hardware import HANGING_SYNC
 from tests.nemesis import application

@@ -1,7 +1,7 @@
 """The ways to read lists and append to them. Each returns the values that it found before its writes."""
 
 from multiraft import MultiraftError
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Abort, function
 
 LOCK = b"lock"

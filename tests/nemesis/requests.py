@@ -7,7 +7,7 @@ from math import inf
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.logs import get_logger
 from multiraft.ranges import function
 from tests.nemesis import lists

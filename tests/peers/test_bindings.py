@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.peers.bindings import FIRST_WORDS_MAX, TELL_AGAIN_TICKS
 from multiraft.errors import MemberForgotten, NotMember
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.meta import GroupMeta
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import (
     AppendAcks,
@@ -25,7 +26,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.peers.bindings import FIRST_WORDS_MAX, TELL_AGAIN_TICKS
 from tests.scheduler.bench_host import Answer, BenchHost
 
 WIPED = 99

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import attrs
 import pytest
 
+from multiraft.engine.peers.clocks import PROBE, REPLY, Clocks
 from multiraft.messages import Hello
-from multiraft.peers.clocks import PROBE, REPLY, Clocks
 
 YEAR = 365 * 86400
 EPOCH = 1_800_000_000

@@ -8,19 +8,19 @@ import cbor2
 import pytest
 
 from multiraft.cluster.bootstrap.identity import shares
-from multiraft.environment import Merged
+from multiraft.engine.environment import Merged
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.groups.members import predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.unions import Freeze, Union
+from multiraft.engine.groups.waiters import TaskWaiter
+from multiraft.engine.host.check.replica import CALL
+from multiraft.engine.host.farewell import CLOSES
+from multiraft.engine.host.identity import start_identity
+from multiraft.engine.membership.failures import Failures
+from multiraft.engine.membership.witnesses import Testimony as Witness
 from multiraft.errors import ClusterMismatch, MembershipRejected, NotMember
-from multiraft.groups.host_state import as_keeper
-from multiraft.groups.members import predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.unions import Freeze, Union
-from multiraft.groups.waiters import TaskWaiter
-from multiraft.host.check.replica import CALL
-from multiraft.host.farewell import CLOSES
-from multiraft.host.identity import start_identity
 from multiraft.interfaces import SnapshotOffer
-from multiraft.membership.failures import Failures
-from multiraft.membership.witnesses import Testimony as Witness
 from multiraft.messages import Answer as Reply
 from multiraft.messages import (
     BeatAcks,

@@ -4,10 +4,10 @@ from itertools import product
 
 import pytest
 
+from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED
+from multiraft.engine.peers.peer import Peer
 from multiraft.errors import GroupFailed, ProposalDropped
-from multiraft.groups.proposals import LEADERSHIP_CHANGED
 from multiraft.messages import AppendAcks, Appends, Lane, Message, MessageType, Run
-from multiraft.peers.peer import Peer
 from tests.host.test_recovery import follow
 from tests.scheduler.bench_host import BenchHost, Wires
 from tests.scheduler.test_apply_paths import forwarded

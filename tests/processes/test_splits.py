@@ -14,7 +14,7 @@ from multiraft import KeyRange, MembersChanged, MembershipRejected
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machine.machines import Guarded
 from multiraft.cluster.machine.standing import leads, present
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from tests.cluster.test_any_key import clusters, until
 from tests.cluster.word_fleet import Shelves, spread_over
 from tests.host.gate import Gated

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from multiraft.groups.group import Group
-from multiraft.queues.committed import HOPE_TIMEOUTS
-from multiraft.raft.core import RaftRole
-from multiraft.scheduler.scheduler import Scheduler
+from multiraft.engine.groups.group import Group
+from multiraft.engine.queues.committed import HOPE_TIMEOUTS
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.storage.group import READ_RUNS_MAX
 from tests.scheduler.many import Hosts
 

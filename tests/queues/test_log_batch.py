@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
+from multiraft.engine.scheduler import scheduler
 from multiraft.messages import MessageType, Run
-from multiraft.scheduler import scheduler
 from tests.scheduler.bench_host import Answer, BenchHost
 
 ENTRY = b"x" * 1000

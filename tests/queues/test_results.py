@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from multiraft import open_host
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.proposals import ProposalTable, QueuedChange, Waiter
+from multiraft.engine.queues.results import COMPANY_TICKS, PAUSE_PASSES, PIECE_WAITERS, Results
 from multiraft.errors import HostClosed
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.proposals import ProposalTable, QueuedChange, Waiter
 from multiraft.messages import Run
-from multiraft.queues.results import COMPANY_TICKS, PAUSE_PASSES, PIECE_WAITERS, Results
 from multiraft.types import Role, Term
 from tests.host.helpers import config
 from tests.scheduler.work_cluster import PAYLOAD, Answers, Tally, WorkCluster

@@ -9,6 +9,10 @@ from typing import Any
 
 import attrs
 
+from multiraft.engine.raft.core import CoreConfig, Raft, RaftRole
+from multiraft.engine.raft.failures import PeerNotFound
+from multiraft.engine.raft.ready import ReadState, Ready
+from multiraft.engine.raft.runs import UNLIMITED, total_weight
 from multiraft.errors import ProposalDropped, SnapshotUnavailable
 from multiraft.messages import (
     ConfChange,
@@ -20,10 +24,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import CoreConfig, Raft, RaftRole
-from multiraft.raft.failures import PeerNotFound
-from multiraft.raft.ready import ReadState, Ready
-from multiraft.raft.runs import UNLIMITED, total_weight
 from multiraft.types import Index, MemberId, Term
 from tests.raft.memory import MemoryLog
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from multiraft.engine.raft.runs import fitting, position, stretch
 from multiraft.errors import LogCompacted, LogUnavailable
 from multiraft.messages import ConfState, HardState, Run, Snapshot
-from multiraft.raft.runs import fitting, position, stretch
 from multiraft.types import Index, Term
 
 __all__ = ["MemoryLog", "SnapshotOutdated"]

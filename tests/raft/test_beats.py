@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.replication import TELLING_BEATS
 from multiraft.messages import Message, MessageType, Run
-from multiraft.raft.replication import TELLING_BEATS
 from tests.raft.helpers import Member, acknowledge, append, make_leader, make_member, only
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import TRANSFER_CONTEXT, ConfChange, ConfChangeType, Message, MessageType
-from multiraft.raft.core import RaftRole
 from tests.raft.helpers import (
     ELECTION_TICKS,
     Member,

@@ -6,6 +6,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from multiraft.engine.raft.confchange import (
+    Changes,
+    Configuration,
+    Membership,
+    apply_change,
+    enter_joint,
+    leave_joint,
+    leaves_joint,
+    restore,
+    simple,
+)
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.failures import ConfChangeRefused
 from multiraft.messages import (
     ConfChange,
     ConfChangeTransition,
@@ -17,19 +30,6 @@ from multiraft.messages import (
     MessageType,
     Run,
 )
-from multiraft.raft.confchange import (
-    Changes,
-    Configuration,
-    Membership,
-    apply_change,
-    enter_joint,
-    leave_joint,
-    leaves_joint,
-    restore,
-    simple,
-)
-from multiraft.raft.core import RaftRole
-from multiraft.raft.failures import ConfChangeRefused
 from tests.raft.helpers import (
     ELECTION_TICKS,
     Member,

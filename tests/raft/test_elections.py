@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import (
     TRANSFER_CONTEXT,
     ConfChange,
@@ -18,7 +19,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import RaftRole
 from tests.raft.helpers import (
     ELECTION_TICKS,
     Member,

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from multiraft.engine.raft.inflights import Inflights
+from multiraft.engine.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress, ProgressState
 from multiraft.messages import Message, MessageType, Run
-from multiraft.raft.inflights import Inflights
-from multiraft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress, ProgressState
 from tests.raft.helpers import Member, acknowledge, make_leader, only
 
 

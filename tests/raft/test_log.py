@@ -7,11 +7,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from multiraft.engine.raft.failures import RaftFailure
+from multiraft.engine.raft.log import _SETTLED_BYTES_MAX, RaftLog
+from multiraft.engine.raft.runs import UNLIMITED, total_weight
 from multiraft.errors import LogCompacted, LogUnavailable
 from multiraft.messages import EntryKind, Run, Snapshot
-from multiraft.raft.failures import RaftFailure
-from multiraft.raft.log import _SETTLED_BYTES_MAX, RaftLog
-from multiraft.raft.runs import UNLIMITED, total_weight
 from multiraft.types import Index
 from tests.raft.helpers import TestLog, entries
 from tests.raft.memory import MemoryLog

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.runs import UNLIMITED, total_weight
 from multiraft.errors import LogCompacted, LogUnavailable
 from multiraft.messages import ConfState, HardState, Run, Snapshot
-from multiraft.raft.runs import UNLIMITED, total_weight
 from tests.raft.helpers import entries, log_terms
 from tests.raft.memory import MemoryLog, SnapshotOutdated
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
 from multiraft.errors import ProposalDropped
 from multiraft.messages import HardState, Message, MessageType, Run
-from multiraft.raft.core import RaftRole
 from tests.raft.helpers import ELECTION_TICKS, Network, append, make_member, only, role_of
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
 from multiraft.errors import ProposalDropped
 from multiraft.messages import ConfChange, ConfChangeType, EntryKind, Message, MessageType, Run
-from multiraft.raft.core import RaftRole
 from tests.raft.helpers import (
     ELECTION_TICKS,
     Network,

@@ -11,11 +11,11 @@ import random
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.failures import PeerNotFound
+from multiraft.engine.raft.ready import Ready
 from multiraft.errors import ProposalDropped
 from multiraft.messages import ConfChange, ConfChangeTransition, ConfChangeType, Message, MessageType, Run
-from multiraft.raft.core import RaftRole
-from multiraft.raft.failures import PeerNotFound
-from multiraft.raft.ready import Ready
 from multiraft.types import Index, MemberId, ReadMode, Term
 from tests.raft.helpers import Member, make_member, propose_change
 

@@ -6,6 +6,7 @@ from itertools import product
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole, ReadState
 from multiraft.messages import (
     ConfChange,
     ConfChangeType,
@@ -16,7 +17,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import RaftRole, ReadState
 from multiraft.types import ReadMode
 from tests.raft.helpers import (
     ELECTION_TICKS,

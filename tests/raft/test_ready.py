@@ -4,6 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.core import CoreConfig, Raft, RaftRole
+from multiraft.engine.raft.failures import PeerNotFound, RaftFailure, StepLocalMessage
+from multiraft.engine.raft.progress import PROBE
+from multiraft.engine.raft.ready import SoftState
+from multiraft.engine.raft.runs import UNLIMITED
+from multiraft.engine.raft.trace import MESSAGE_NAMES, Level
 from multiraft.errors import ConfigError
 from multiraft.messages import (
     APPEND_THREAD,
@@ -15,12 +21,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import CoreConfig, Raft, RaftRole
-from multiraft.raft.failures import PeerNotFound, RaftFailure, StepLocalMessage
-from multiraft.raft.progress import PROBE
-from multiraft.raft.ready import SoftState
-from multiraft.raft.runs import UNLIMITED
-from multiraft.raft.trace import MESSAGE_NAMES, Level
 from multiraft.types import Index
 from tests.raft.helpers import (
     acknowledge,

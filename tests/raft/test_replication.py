@@ -6,6 +6,10 @@ import itertools
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.failures import RaftFailure
+from multiraft.engine.raft.progress import PROBE, REPLICATE
+from multiraft.engine.raft.replication import advance_commit
 from multiraft.messages import (
     ConfChange,
     ConfChangeType,
@@ -16,10 +20,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.core import RaftRole
-from multiraft.raft.failures import RaftFailure
-from multiraft.raft.progress import PROBE, REPLICATE
-from multiraft.raft.replication import advance_commit
 from tests.raft.helpers import (
     Member,
     Network,

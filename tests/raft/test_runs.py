@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from multiraft.engine.raft.runs import fitting, position, stretch, total_weight
 from multiraft.messages import Run
-from multiraft.raft.runs import fitting, position, stretch, total_weight
 
 
 def runs_of(counts: list[int], first: int = 1) -> list[Run]:

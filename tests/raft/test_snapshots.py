@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.progress import PROBE, REPLICATE, SNAPSHOT
 from multiraft.messages import APPEND_THREAD, ConfState, HardState, Message, MessageType, Run, Snapshot
-from multiraft.raft.core import RaftRole
-from multiraft.raft.progress import PROBE, REPLICATE, SNAPSHOT
 from tests.raft.helpers import (
     ELECTION_TICKS,
     Member,

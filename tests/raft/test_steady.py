@@ -15,15 +15,15 @@ from typing import Any
 import attrs
 import pytest
 
+from multiraft.engine.raft.core import Raft, RaftRole
+from multiraft.engine.raft.failures import PeerNotFound
+from multiraft.engine.raft.inflights import _NOTHING
+from multiraft.engine.raft.ready import Ready
+from multiraft.engine.raft.runs import total_weight
+from multiraft.engine.raft.state import State
+from multiraft.engine.raft.steady import acknowledge, follow, lead, stored, take_committed
 from multiraft.errors import ProposalDropped
 from multiraft.messages import APPEND_THREAD, EntryKind, Message, MessageType, Run
-from multiraft.raft.core import Raft, RaftRole
-from multiraft.raft.failures import PeerNotFound
-from multiraft.raft.inflights import _NOTHING
-from multiraft.raft.ready import Ready
-from multiraft.raft.runs import total_weight
-from multiraft.raft.state import State
-from multiraft.raft.steady import acknowledge, follow, lead, stored, take_committed
 from multiraft.types import Index, MemberId, Term
 from tests.raft.helpers import Member, make_leader, make_member
 from tests.raft.test_random_networks import Chaos

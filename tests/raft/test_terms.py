@@ -7,10 +7,10 @@ from collections import Counter
 
 import pytest
 
+from multiraft.engine.raft.core import CoreConfig, Raft, RaftRole
+from multiraft.engine.raft.leader import become_leader
 from multiraft.errors import ConfigError
 from multiraft.messages import HardState, Message, MessageType, Snapshot
-from multiraft.raft.core import CoreConfig, Raft, RaftRole
-from multiraft.raft.leader import become_leader
 from multiraft.types import ReadMode
 from tests.raft.helpers import (
     ELECTION_TICKS,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from multiraft.engine.raft.core import RaftRole
 from multiraft.errors import ProposalDropped
 from multiraft.messages import (
     ConfChange,
@@ -14,7 +15,6 @@ from multiraft.messages import (
     MessageType,
     Run,
 )
-from multiraft.raft.core import RaftRole
 from multiraft.types import ReadMode
 from tests.raft.helpers import (
     ELECTION_TICKS,

@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from multiraft.engine.raft.unstable import Unstable
 from multiraft.messages import Run, Snapshot
-from multiraft.raft.unstable import Unstable
 from tests.raft.helpers import entries
 
 SNAPSHOT = Snapshot(4, 1)

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft import HostConfig, MultiraftError, database_errors, errors
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges.backup.restore import stage
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.network import FleetNetwork

@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict, function
 from multiraft.ranges.machine import keyspace
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX

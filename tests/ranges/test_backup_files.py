@@ -8,7 +8,7 @@ import pytest
 
 from multiraft import ConfigError
 from multiraft.backup import MANIFEST, read_manifest
-from multiraft.host.saved import RangeFile
+from multiraft.engine.host.saved import RangeFile
 from multiraft.ranges import BackupFailed
 from multiraft.ranges.backup import items
 from multiraft.ranges.backup.chain import Chain

@@ -8,7 +8,7 @@ import cbor2
 import pytest
 
 from multiraft import MultiraftError, OutcomeUnknown
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import FunctionFailed, Seen, function, open_database
 from tests.ranges.hosts import add, config
 

@@ -7,7 +7,7 @@ import trio
 
 from multiraft import ConfigError, HostClosed, StateMachine
 from multiraft.cluster import open_cluster
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import (
     Abort,
     FunctionFailed,
@@ -139,7 +139,7 @@ async def test_wait_returns_after_a_write_and_after_expiry(tmp_path):
 
 
 async def test_a_poll_of_a_host_that_has_left_does_not_delay_closing(tmp_path, monkeypatch):
-    monkeypatch.setattr("multiraft.host.calls.REACH_S", 3600)
+    monkeypatch.setattr("multiraft.engine.host.calls.REACH_S", 3600)
     async with one_host(tmp_path / "a") as a:
         await a.cluster.configure(copies=1, paused=True, ready_after_s=0)
         joining, calls = config(tmp_path / "b", join=[a.cluster.host.address]), a.cluster.host._calls

@@ -10,6 +10,8 @@ from itertools import count, product
 import pytest
 import trio
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.errors import (
     GroupMerged,
     HostClosed,
@@ -22,8 +24,6 @@ from multiraft.errors import (
     StorageFull,
     outcome_unknown,
 )
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model import commands

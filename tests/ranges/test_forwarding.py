@@ -12,7 +12,7 @@ from multiraft.cluster.machine.machines import NOT_MINE, guarded, machines_of
 from multiraft.cluster.routing import verbs
 from multiraft.cluster.routing.batching import Order
 from multiraft.cluster.routing.wire import Elsewhere
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.testing.simulator.node import NodeProcess
 from tests.cluster.routing.test_pipeline_order import LETTERS, World, Write
 from tests.ranges.hosts import reshape

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import FunctionFailed, Seen, function, open_database
 from multiraft.ranges.machine import evaluator
 from multiraft.ranges.reads.long_polls import LongPolls

@@ -8,8 +8,8 @@ from statistics import mean
 import pytest
 import trio
 
+from multiraft.engine.groups.later import Later
 from multiraft.errors import OutcomeUnknown
-from multiraft.groups.later import Later
 from multiraft.ranges.model.functions import PUT
 from multiraft.ranges.remote.requests import Begin, CancelStep, EndStep, Tx
 from multiraft.ranges.transactions.contention import Contention

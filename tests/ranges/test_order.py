@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 import trio
 
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.kv import types
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session

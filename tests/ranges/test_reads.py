@@ -13,8 +13,8 @@ import trio
 from multiraft import MultiraftError, NoLeader, OutcomeUnknown
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.range_map import Range
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Compacted, Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import cursors, pages
 from multiraft.ranges.reads.long_polls import CHECK_S

@@ -8,8 +8,8 @@ from functools import partial
 import pytest
 import trio
 
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.kv import types
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.server import Server

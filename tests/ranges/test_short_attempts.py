@@ -5,9 +5,9 @@ from itertools import count, product
 import pytest
 import trio
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.errors import OutcomeUnknown
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.ranges.model import commands
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
@@ -88,7 +88,7 @@ def test_an_exception_leaves_no_lock_and_no_half():
                 raise TypeError("injected")
 
         real, keys, unexpected = Proposer.start, (A, B, injected.HOME), []
-        stage.patch.setattr("multiraft.host.unexpected.log_unexpected", unexpected.append)
+        stage.patch.setattr("multiraft.engine.host.unexpected.log_unexpected", unexpected.append)
         stage.patch.setattr(Proposer, "start", start)
         for step, after in product(range(5), (False, True)):
             await stage.db.clear()

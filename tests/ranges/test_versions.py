@@ -5,8 +5,8 @@ import shutil
 import pytest
 import trio
 
-from multiraft.groups.host_state import as_keeper
-from multiraft.groups.later import Later
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.groups.later import Later
 from multiraft.ranges import Abort, Compacted, Seen, WatchConflict, function, open_database
 from tests.ranges import hosts
 from tests.ranges.hosts import add, config, listed, push, reshape

@@ -98,7 +98,7 @@ def test_fsync_replaces_a_full_sync_only_where_that_is_unsupported(monkeypatch, 
 
 @pytest.mark.parametrize(
     "statement",
-    ["from multiraft import open_host", "import multiraft.host.open", "import multiraft.__main__"],
+    ["from multiraft import open_host", "import multiraft.engine.host.open", "import multiraft.__main__"],
 )
 def test_other_systems_get_one_clear_sentence(statement):
     program = f"import sys; sys.platform = 'win32'; {statement}"

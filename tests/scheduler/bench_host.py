@@ -8,14 +8,15 @@ from typing import Any
 
 from multiraft.agreement import HostSettings
 from multiraft.config import HostConfig
-from multiraft.environment import Environment
+from multiraft.engine.environment import Environment
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Membership, predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.proposals import QueuedChange
+from multiraft.engine.host.recovery import Recovery
+from multiraft.engine.host.registry import Registry
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Membership, predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.proposals import QueuedChange
-from multiraft.host.recovery import Recovery
-from multiraft.host.registry import Registry
 from multiraft.interfaces import MachineFactory, SnapshotOffer
 from multiraft.messages import (
     ConfState,
@@ -27,7 +28,6 @@ from multiraft.messages import (
     ProposalRefused,
     Snapshot,
 )
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store, open_store

@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from multiraft.config import HostConfig
-from multiraft.environment import Environment
+from multiraft.engine.environment import Environment
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.host.registry import Registry
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.members import predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.host.registry import Registry
 from multiraft.interfaces import Receiver, SnapshotOffer, SnapshotSink, StateMachine
 from multiraft.messages import Envelope, Hello, Lane
-from multiraft.raft.core import RaftRole
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store

@@ -2,13 +2,13 @@
 
 import pytest
 
+from multiraft.engine.groups.halves import Split
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED
+from multiraft.engine.groups.unions import Freeze, Thaw
+from multiraft.engine.scheduler import scheduler
 from multiraft.errors import MembershipRejected, OutcomeUnknown, StateMachineFailed
-from multiraft.groups.halves import Split
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.proposals import LEADERSHIP_CHANGED
-from multiraft.groups.unions import Freeze, Thaw
 from multiraft.messages import EntryKind, Hello, Lane, MessageType, ProposalRefused, Run
-from multiraft.scheduler import scheduler
 from multiraft.storage.memory import MemoryFiles
 from tests.host.machines import Journal
 from tests.host.test_recovery import data_of

@@ -6,11 +6,11 @@ from math import inf
 import pytest
 
 from multiraft.cluster.control.overseer import Overseer
+from multiraft.engine.liveness.leader_balance import SETTLE_TIMEOUTS
+from multiraft.engine.queues.apply_job import PIECE_RESULT_BYTES, PIECE_S, PIECE_S_MAX, WORKER_PIECE_S
+from multiraft.engine.scheduler.apply import ALLOWANCE_BYTES, OVERDUE_TICKS
 from multiraft.interfaces import Machines
-from multiraft.liveness.leader_balance import SETTLE_TIMEOUTS
 from multiraft.messages import MessageType
-from multiraft.queues.apply_job import PIECE_RESULT_BYTES, PIECE_S, PIECE_S_MAX, WORKER_PIECE_S
-from multiraft.scheduler.apply import ALLOWANCE_BYTES, OVERDUE_TICKS
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.many import Nothing
 from tests.scheduler.test_apply_paths import send

@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from multiraft.scheduler.requests import CROWD_GROUPS, TURN_PROPOSALS
+from multiraft.engine.scheduler.requests import CROWD_GROUPS, TURN_PROPOSALS
 from tests.scheduler.work_cluster import Answers, WorkCluster
 
 FEW = CROWD_GROUPS - 1

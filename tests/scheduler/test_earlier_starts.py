@@ -3,7 +3,7 @@
 import pytest
 
 from multiraft import messages
-from multiraft.groups.members import Change, Step, Verb
+from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.messages import JoinAnswer, JoinRequest, Lane, MessageType, ProposalRefused
 from tests.host.test_recovery import follow
 from tests.scheduler.bench_host import Answer, BenchHost

@@ -2,7 +2,7 @@
 
 import pytest
 
-from multiraft.groups.members import Change, Step, Verb
+from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.messages import MessageType, Run
 from tests.host.machines import Journal
 from tests.scheduler.bench_host import BenchHost

@@ -2,8 +2,8 @@
 
 import pytest
 
+from multiraft.engine.queues.inbox import PIECE_ROWS
 from multiraft.messages import AppendAcks, Appends, Hello, Lane, MessageType, Run
-from multiraft.queues.inbox import PIECE_ROWS
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.many import Nothing
 

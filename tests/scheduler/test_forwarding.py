@@ -2,9 +2,9 @@
 
 import pytest
 
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.proposals import QueuedChange
 from multiraft.errors import MemberRemoved, OutcomeUnknown
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.proposals import QueuedChange
 from multiraft.messages import (
     AppendAcks,
     Appends,

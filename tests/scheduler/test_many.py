@@ -9,12 +9,12 @@ from itertools import pairwise
 import pytest
 
 from multiraft.compiled import COMPILED
+from multiraft.engine.groups.members import predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.liveness.elections import PLACES
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.scheduler.requests import LOOKED_AT_MIN
 from multiraft.errors import NoLeader
-from multiraft.groups.members import predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.liveness.elections import PLACES
-from multiraft.raft.core import RaftRole
-from multiraft.scheduler.requests import LOOKED_AT_MIN
 from multiraft.types import Member
 from tests.scheduler.bench_host import Answer, BenchHost
 from tests.scheduler.many import Hosts

@@ -2,10 +2,10 @@
 
 import pytest
 
-from multiraft.liveness import leader_balance
+from multiraft.engine.liveness import leader_balance
+from multiraft.engine.peers import catch_up
+from multiraft.engine.raft.progress import REPLICATE
 from multiraft.messages import Lane
-from multiraft.peers import catch_up
-from multiraft.raft.progress import REPLICATE
 from tests.scheduler.work_cluster import Answers, WorkCluster
 
 GROUPS = range(1, 9)

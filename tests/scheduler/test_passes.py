@@ -9,16 +9,16 @@ from functools import partial
 
 import pytest
 
-from multiraft.groups.group import Group
-from multiraft.liveness.elections import PLACES, PLACES_BEHIND
-from multiraft.liveness.quiescence import TURNS_MIN
+from multiraft.engine.groups.group import Group
+from multiraft.engine.liveness.elections import PLACES, PLACES_BEHIND
+from multiraft.engine.liveness.quiescence import TURNS_MIN
+from multiraft.engine.peers import peer as peer_room
+from multiraft.engine.queues.inbox import PIECE_MESSAGES
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.scheduler.apply import CLOCK_CHECK_ENTRIES, PIECE_GROUPS, Applier
+from multiraft.engine.scheduler.pass_plan import FEW, MANY, MANY_GROUPS, PassPlan
+from multiraft.engine.scheduler.scheduler import BACKLOG_MESSAGES
 from multiraft.messages import Envelope, Hello, Lane, Message, MessageType, Run
-from multiraft.peers import peer as peer_room
-from multiraft.queues.inbox import PIECE_MESSAGES
-from multiraft.raft.core import RaftRole
-from multiraft.scheduler.apply import CLOCK_CHECK_ENTRIES, PIECE_GROUPS, Applier
-from multiraft.scheduler.pass_plan import FEW, MANY, MANY_GROUPS, PassPlan
-from multiraft.scheduler.scheduler import BACKLOG_MESSAGES
 from multiraft.types import Entry
 from tests.scheduler.bench_host import Answer, BenchHost
 from tests.scheduler.many import Hosts

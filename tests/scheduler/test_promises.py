@@ -3,9 +3,10 @@
 import attrs
 import pytest
 
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED
+from multiraft.engine.raft.election import TRANSFER_CONTEXT
 from multiraft.errors import GroupNotFound, NotMember
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.proposals import LEADERSHIP_CHANGED
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import (
     AppendAcks,
@@ -23,7 +24,6 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.raft.election import TRANSFER_CONTEXT
 from tests.host.test_recovery import data_of, follow
 from tests.scheduler.bench_host import Answer, BenchHost
 

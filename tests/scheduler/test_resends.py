@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from multiraft.groups.members import Change, Step, Verb
+from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.messages import EntryKind, MessageType, Run
 from tests.host.test_recovery import data_of
 from tests.scheduler.bench_host import BenchHost

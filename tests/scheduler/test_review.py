@@ -8,12 +8,12 @@ from itertools import pairwise
 
 import pytest
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.proposals import QueuedChange
+from multiraft.engine.scheduler import requests, scheduler
 from multiraft.errors import GroupExists, GroupFailed, HostClosed, NoLeader, StorageFailed
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.proposals import QueuedChange
 from multiraft.messages import Beats, HardState, Hello, Lane, Message, MessageType, Run, Snapshot
-from multiraft.scheduler import requests, scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.store import open_store
 from multiraft.types import ReadMode, Role

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from multiraft.scheduler.ticker import Ticker, owed_ticks_max
+from multiraft.engine.scheduler.ticker import Ticker, owed_ticks_max
 
 
 def test_no_tick_before_its_time() -> None:

@@ -19,16 +19,16 @@ from typing import Any
 import attrs
 
 from multiraft.config import HostConfig
-from multiraft.environment import Environment
+from multiraft.engine.environment import Environment
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import predefined
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.host.registry import Registry
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.members import predefined
-from multiraft.groups.meta import GroupMeta
-from multiraft.host.registry import Registry
 from multiraft.interfaces import StateMachine
 from multiraft.messages import PLACED, Hello
-from multiraft.raft.core import RaftRole
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store

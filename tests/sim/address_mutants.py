@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from multiraft.groups.members import Membership
-from multiraft.groups.replica import Replica
-from multiraft.peers import bindings, routes
-from multiraft.peers.greetings import Greetings
-from multiraft.peers.routes import Routes
-from multiraft.peers.sender import Sender
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.replica import Replica
+from multiraft.engine.peers import bindings, routes
+from multiraft.engine.peers.greetings import Greetings
+from multiraft.engine.peers.routes import Routes
+from multiraft.engine.peers.sender import Sender
 from multiraft.transport.starts import KnownStarts
 from multiraft.types import MemberId, Role
 from tests.sim.agreement_mutants import FOCUS, SHOWN_BY

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-from multiraft.groups.members import Step, Verb, predefined
-from multiraft.groups.meta import GroupMeta
+from multiraft.engine.groups.members import Step, Verb, predefined
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.messages import Lane
 from multiraft.types import Member, Role
 from tests.sim.agreement_scenes import SCENES

@@ -9,10 +9,10 @@ from typing import Any
 import attrs
 
 from multiraft.agreement import HostSettings
-from multiraft.host import identity
+from multiraft.engine.host import identity
+from multiraft.engine.raft import core, terms
+from multiraft.engine.raft.state import State
 from multiraft.messages import Hello
-from multiraft.raft import core, terms
-from multiraft.raft.state import State
 from tests.sim.host_mutants import FOCUS
 from tests.sim.member_mutants import SHOWN_BY
 from tests.sim.mutants import planted, replaced

@@ -6,26 +6,26 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, cast
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.proposals import ProposalTable
+from multiraft.engine.membership.conf_change import ConfChanges
+from multiraft.engine.membership.removal import Removals
+from multiraft.engine.membership.staging import Staging
+from multiraft.engine.queues.apply_job import Work
+from multiraft.engine.queues.log_batch import AfterSync
+from multiraft.engine.queues.results import Results
+from multiraft.engine.raft import confchange, core, leader, leader_reads
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.failures import ConfChangeRefused
+from multiraft.engine.raft.quorum import VoteResult
+from multiraft.engine.raft.state import State
+from multiraft.engine.raft.tracker import Tracker
+from multiraft.engine.scheduler import requests
+from multiraft.engine.scheduler.applied import Applied
+from multiraft.engine.scheduler.ready import ReadyHandler
+from multiraft.engine.snapshots.install import Installer
 from multiraft.errors import ProposalDropped
-from multiraft.groups.group import Group
-from multiraft.groups.proposals import ProposalTable
-from multiraft.membership.conf_change import ConfChanges
-from multiraft.membership.removal import Removals
-from multiraft.membership.staging import Staging
 from multiraft.messages import ConfChange, Message, MessageType, Run
-from multiraft.queues.apply_job import Work
-from multiraft.queues.log_batch import AfterSync
-from multiraft.queues.results import Results
-from multiraft.raft import confchange, core, leader, leader_reads
-from multiraft.raft.core import RaftRole
-from multiraft.raft.failures import ConfChangeRefused
-from multiraft.raft.quorum import VoteResult
-from multiraft.raft.state import State
-from multiraft.raft.tracker import Tracker
-from multiraft.scheduler import requests
-from multiraft.scheduler.applied import Applied
-from multiraft.scheduler.ready import ReadyHandler
-from multiraft.snapshots.install import Installer
 from multiraft.types import Index, Term
 from tests.sim.mutants import FOCUS, handler, planted, replaced
 
@@ -140,7 +140,7 @@ def lease_outlives_a_pause() -> Iterator[None]:
 @planted
 def reads_do_not_wait_for_apply() -> Iterator[None]:
     """A confirmed read is answered at once, from whatever state the machine is in (§6.4, step 4)."""
-    from multiraft.groups.reads import ReadTable
+    from multiraft.engine.groups.reads import ReadTable
 
     real = ReadTable.confirmed
 

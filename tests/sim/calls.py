@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager, suppress
 import attrs
 import trio
 
+from multiraft.engine.host.tombstones import Tombstones
 from multiraft.errors import GroupExists, GroupMerged, HostClosed, MembershipRejected
-from multiraft.host.tombstones import Tombstones
 from multiraft.testing.simulator.node import HERE, NodeProcess, without_real_resources
 from multiraft.testing.simulator.process import DATA_DIR
 from multiraft.testing.simulator.tasks import run_tasks, run_until

@@ -9,8 +9,8 @@ from itertools import pairwise
 
 import trio
 
+from multiraft.engine.groups.members import Step, Verb
 from multiraft.errors import GroupExists, MembershipRejected, MultiraftError, OutcomeUnknown
-from multiraft.groups.members import Step, Verb
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import Member, Role
 from tests.sim.clients import CERTAIN, LEFT

@@ -5,10 +5,10 @@ from unittest.mock import patch
 
 from multiraft.cluster.machine.machines import NOT_MINE, Guarded, pack
 from multiraft.cluster.routing import verbs
+from multiraft.engine.groups.waiters import ManyWaiter
+from multiraft.engine.host.host import Host
+from multiraft.engine.peers.sender import Sender
 from multiraft.errors import OutcomeUnknown
-from multiraft.groups.waiters import ManyWaiter
-from multiraft.host.host import Host
-from multiraft.peers.sender import Sender
 from multiraft.transport.starts import KnownStarts
 from tests.sim.calls import simulate_calls
 from tests.sim.mutants import replaced

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import trio
 
+from multiraft.engine.host.replace import replace_file
+from multiraft.engine.host.tombstones import Tombstones
 from multiraft.errors import GroupFailed, GroupNotFound, MembershipRejected, NoLeader, NotMember
-from multiraft.host.replace import replace_file
-from multiraft.host.tombstones import Tombstones
 from multiraft.testing.simulator.network import Network
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.testing.simulator.process import DATA_DIR

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from multiraft.engine.groups.group import Group
 from multiraft.errors import (
     GroupNotFound,
     HostClosed,
@@ -16,7 +17,6 @@ from multiraft.errors import (
     ProposalDropped,
     StorageFull,
 )
-from multiraft.groups.group import Group
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId, Index
 from tests.sim.linearizability import Kind

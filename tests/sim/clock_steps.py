@@ -1,6 +1,6 @@
 """Steps of one host's wall clock, forwards and backwards (docs/recovery.md, "A wrong clock")."""
 
-from multiraft.peers.clocks import ROUND_TRIP_MS_MAX, TOLERANCE_MS
+from multiraft.engine.peers.clocks import ROUND_TRIP_MS_MAX, TOLERANCE_MS
 from multiraft.testing.simulator.world import Violation, between
 
 EPOCH_S = 1_800_000_000.0

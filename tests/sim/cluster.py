@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 
 import attrs
 
+from multiraft.engine.groups.members import Membership, predefined
 from multiraft.errors import MemberForgotten
-from multiraft.groups.members import Membership, predefined
 from multiraft.testing.simulator.network import Network
 from multiraft.testing.simulator.world import Violation, World
 from multiraft.types import GroupId, Member, MemberId, Role

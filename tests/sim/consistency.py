@@ -5,8 +5,8 @@ from contextlib import suppress
 import trio
 
 from multiraft import MultiraftError
-from multiraft.groups.checks import Capture, append_marker
-from multiraft.groups.digests import Digest
+from multiraft.engine.groups.checks import Capture, append_marker
+from multiraft.engine.groups.digests import Digest
 from multiraft.testing.simulator.world import Violation
 
 

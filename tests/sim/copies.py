@@ -9,8 +9,8 @@ from collections import defaultdict
 from copy import copy as shallow_copy
 from copy import deepcopy
 
+from multiraft.engine.host.identity import give_up, start_identity
 from multiraft.errors import StorageFailed
-from multiraft.host.identity import give_up, start_identity
 from multiraft.testing.simulator.process import DATA_DIR
 from multiraft.testing.simulator.world import Violation, between, keep_everything
 

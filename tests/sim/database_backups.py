@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import trio
 
 from multiraft.backup import read_manifest
-from multiraft.host.saved import saved_chunks
+from multiraft.engine.host.saved import saved_chunks
 from multiraft.ranges.backup import copy
 from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.machine.machine import RangeMachines

@@ -5,8 +5,8 @@ from functools import partial
 import cbor2
 import trio
 
+from multiraft.engine.groups.later import Later
 from multiraft.errors import OutcomeUnknown
-from multiraft.groups.later import Later
 from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.model.commands import PREPARE, RESOLVE, WRITE

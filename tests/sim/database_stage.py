@@ -5,8 +5,8 @@ import cbor2
 import pytest
 import trio
 
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.groups.later import Later
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import (
     Expire,

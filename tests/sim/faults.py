@@ -6,7 +6,7 @@ import errno
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from multiraft.raft.core import RaftRole
+from multiraft.engine.raft.core import RaftRole
 from multiraft.testing.simulator.world import between
 from tests.sim.clock_steps import ClockSteps
 from tests.sim.copies import Copies

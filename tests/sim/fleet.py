@@ -21,8 +21,8 @@ from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.planning.copysets import by_copyset, copysets
 from multiraft.cluster.planning.layout import HostView
 from multiraft.cluster.routing import verbs
+from multiraft.engine.groups.members import Membership
 from multiraft.errors import MultiraftError
-from multiraft.groups.members import Membership
 from multiraft.testing.simulator.network import FleetNetwork
 from multiraft.testing.simulator.node import without_real_resources
 from multiraft.testing.simulator.tasks import run_tasks, run_until

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
 from multiraft.cluster.machine.machines import guarded, machines_of
-from multiraft.groups.members import Membership
-from multiraft.groups.meta import GroupMeta, Origin
-from multiraft.groups.proposals import Waiter
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.meta import GroupMeta, Origin
+from multiraft.engine.groups.proposals import Waiter
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.interfaces import MachineFactory
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.types import GroupId
 from tests.sim.host import SimHost

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from multiraft.cluster.machine.machines import DIRECTORY, Directory
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Verb
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Verb
 from multiraft.messages import ConfChange, Run
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import Entry, GroupId, Index, MemberId, Role

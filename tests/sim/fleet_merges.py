@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
 from multiraft.testing.simulator.world import between
 from multiraft.types import GroupId
 

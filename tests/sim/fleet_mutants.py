@@ -19,10 +19,10 @@ from multiraft.cluster.model import moves
 from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.planning import planner
 from multiraft.cluster.routing.router import Router
-from multiraft.groups.group import Group
-from multiraft.groups.host_state import as_keeper
-from multiraft.groups.members import Membership
-from multiraft.host import host as host_module
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.host import host as host_module
 from multiraft.testing.simulator.node import HERE
 from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim.mutants import replaced

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.testing.simulator.world import between
 from multiraft.types import GroupId
 

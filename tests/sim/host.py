@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from multiraft.environment import MemoryDeparted
-from multiraft.errors import HostClosed, MemberRemoved, MultiraftError, StorageFailed
-from multiraft.events import EventReader
-from multiraft.groups.meta import GroupMeta
-from multiraft.host.identity import (
+from multiraft.engine.environment import MemoryDeparted
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.host.identity import (
     NAME,
     Identity,
     forget_promise,
     note_log_end,
 )
-from multiraft.host.replace import replace_file
+from multiraft.engine.host.replace import replace_file
+from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.errors import HostClosed, MemberRemoved, MultiraftError, StorageFailed
+from multiraft.events import EventReader
 from multiraft.interfaces import MachineFactory
 from multiraft.messages import Run
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.testing.simulator.disk import dies_after
 from multiraft.testing.simulator.process import DATA_DIR, Process

@@ -9,27 +9,27 @@ from typing import Any, cast
 
 import attrs
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.proposals import ProposalTable, Waiter
+from multiraft.engine.groups.reads import ReadTable
+from multiraft.engine.groups.waiters import PendingCalls
+from multiraft.engine.host import replace as small_files
+from multiraft.engine.liveness.attachments import Attachments
+from multiraft.engine.liveness.session_changes import SessionChanges
+from multiraft.engine.liveness.sessions import Attachment
+from multiraft.engine.peers.bindings import Bindings
+from multiraft.engine.raft import leader
+from multiraft.engine.raft.log import RaftLog
+from multiraft.engine.raft.progress import REPLICATE, Progress
+from multiraft.engine.raft.ready import Ready
+from multiraft.engine.raft.state import State
+from multiraft.engine.raft.transfer import transfer_if_caught_up
+from multiraft.engine.scheduler.ready import ReadyHandler
+from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.engine.snapshots.take import Snapshots
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.proposals import ProposalTable, Waiter
-from multiraft.groups.reads import ReadTable
-from multiraft.groups.waiters import PendingCalls
-from multiraft.host import replace as small_files
 from multiraft.interfaces import Files
-from multiraft.liveness.attachments import Attachments
-from multiraft.liveness.session_changes import SessionChanges
-from multiraft.liveness.sessions import Attachment
 from multiraft.messages import Hello, Message, Run
-from multiraft.peers.bindings import Bindings
-from multiraft.raft import leader
-from multiraft.raft.log import RaftLog
-from multiraft.raft.progress import REPLICATE, Progress
-from multiraft.raft.ready import Ready
-from multiraft.raft.state import State
-from multiraft.raft.transfer import transfer_if_caught_up
-from multiraft.scheduler.ready import ReadyHandler
-from multiraft.scheduler.scheduler import Scheduler
-from multiraft.snapshots.take import Snapshots
 from multiraft.storage.group import StoredGroup
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store

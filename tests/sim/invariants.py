@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Membership, Verb
+from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED
+from multiraft.engine.raft.core import RaftRole
 from multiraft.errors import LogCompacted, MemberForgotten, MemberRemoved, StateMachineFailed
 from multiraft.events import MembersChanged
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Membership, Verb
-from multiraft.groups.proposals import LEADERSHIP_CHANGED
 from multiraft.messages import ConfChange, Envelope, Message, MessageType, ProposalRefused, Run
-from multiraft.raft.core import RaftRole
 from multiraft.testing.simulator.world import Violation, World
 from multiraft.types import Entry, GroupId, Index, Member, MemberId, Role, Term
 from tests.sim import state_rules

@@ -7,14 +7,14 @@ from contextlib import suppress
 
 import attrs
 
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Membership
-from multiraft.membership.conf_change import ConfChanges
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Membership
+from multiraft.engine.membership.conf_change import ConfChanges
+from multiraft.engine.raft import steady, terms
+from multiraft.engine.raft.failures import ConfChangeRefused
+from multiraft.engine.raft.state import State
+from multiraft.engine.scheduler import fast_path
 from multiraft.messages import ConfChange, Message, MessageType, Run
-from multiraft.raft import steady, terms
-from multiraft.raft.failures import ConfChangeRefused
-from multiraft.raft.state import State
-from multiraft.scheduler import fast_path
 from multiraft.types import Index, MemberId, Term
 from tests.sim.mutants import planted, replaced
 from tests.sim.rest_mutants import SHOWN_BY

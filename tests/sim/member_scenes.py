@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from multiraft.groups.members import Step, Verb
+from multiraft.engine.groups.members import Step, Verb
 from multiraft.messages import JoinRequest, Lane, Message, MessageType
 from multiraft.types import Role
 from tests.sim.scenes import SCENES, _require

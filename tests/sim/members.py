@@ -11,6 +11,10 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta, Origin
+from multiraft.engine.groups.proposals import QueuedChange
 from multiraft.errors import (
     GroupExists,
     GroupMerged,
@@ -18,10 +22,6 @@ from multiraft.errors import (
     MembershipRejected,
     OutcomeUnknown,
 )
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.meta import GroupMeta, Origin
-from multiraft.groups.proposals import QueuedChange
 from multiraft.messages import JoinRequest
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId, Member, MemberId, Role

@@ -7,17 +7,17 @@ from typing import Any
 
 import attrs
 
-from multiraft.environment import MemoryDeparted
-from multiraft.groups import members
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change, Membership
-from multiraft.groups.unions import Freeze, Thaw, Unite
-from multiraft.host.unions import _Ending
-from multiraft.membership.merges import DRIVER_TIMEOUTS, Merges
-from multiraft.membership.splits import Splits
-from multiraft.membership.witnesses import Testimony, Witnesses
-from multiraft.queues.apply_job import Work
-from multiraft.scheduler.requests import Requests
+from multiraft.engine.environment import MemoryDeparted
+from multiraft.engine.groups import members
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change, Membership
+from multiraft.engine.groups.unions import Freeze, Thaw, Unite
+from multiraft.engine.host.unions import _Ending
+from multiraft.engine.membership.merges import DRIVER_TIMEOUTS, Merges
+from multiraft.engine.membership.splits import Splits
+from multiraft.engine.membership.witnesses import Testimony, Witnesses
+from multiraft.engine.queues.apply_job import Work
+from multiraft.engine.scheduler.requests import Requests
 from tests.sim.mutants import FOCUS, planted, replaced
 from tests.sim.split_mutants import SHOWN_BY
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import attrs
 
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.unions import Thaw, Unite
-from multiraft.host.unions import _Ending
-from multiraft.membership.merges import Merges
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.unions import Thaw, Unite
+from multiraft.engine.host.unions import _Ending
+from multiraft.engine.membership.merges import Merges
 from multiraft.messages import EntryKind, Envelope, Lane, Message, MessageType, Run
 from multiraft.testing.simulator.network import Network
 from tests.sim.host import SimHost

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from multiraft.groups.group import Group
-from multiraft.groups.members import Change
-from multiraft.groups.unions import Freeze
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Change
+from multiraft.engine.groups.unions import Freeze
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, MemberId
 from tests.sim.machines import Chain, State

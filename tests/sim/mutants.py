@@ -16,25 +16,25 @@ from typing import Any
 
 import attrs
 
-from multiraft.groups.group import Group
-from multiraft.groups.proposals import ProposalTable
-from multiraft.liveness.elections import Elections
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.proposals import ProposalTable
+from multiraft.engine.liveness.elections import Elections
+from multiraft.engine.peers.bindings import Bindings
+from multiraft.engine.queues.apply_job import Work
+from multiraft.engine.queues.log_batch import AfterSync, LogBatch
+from multiraft.engine.raft import core, follower, leader, steady
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.election import on_vote_request
+from multiraft.engine.raft.leader import become_leader
+from multiraft.engine.raft.log import RaftLog
+from multiraft.engine.raft.quorum import VoteResult
+from multiraft.engine.raft.ready import Ready
+from multiraft.engine.raft.state import State
+from multiraft.engine.raft.steady import acknowledge
+from multiraft.engine.scheduler.apply import Applier
+from multiraft.engine.scheduler.ready import ReadyHandler
+from multiraft.engine.snapshots.take import Snapshots
 from multiraft.messages import HardState, Message, MessageType, Run, Snapshot
-from multiraft.peers.bindings import Bindings
-from multiraft.queues.apply_job import Work
-from multiraft.queues.log_batch import AfterSync, LogBatch
-from multiraft.raft import core, follower, leader, steady
-from multiraft.raft.core import RaftRole
-from multiraft.raft.election import on_vote_request
-from multiraft.raft.leader import become_leader
-from multiraft.raft.log import RaftLog
-from multiraft.raft.quorum import VoteResult
-from multiraft.raft.ready import Ready
-from multiraft.raft.state import State
-from multiraft.raft.steady import acknowledge
-from multiraft.scheduler.apply import Applier
-from multiraft.scheduler.ready import ReadyHandler
-from multiraft.snapshots.take import Snapshots
 from multiraft.storage.appender import Appender
 from multiraft.storage.batch import Batch
 from multiraft.storage.memory import MemoryFile

@@ -12,11 +12,11 @@ from typing import Final
 
 import pytest
 
-from multiraft.liveness import quiescence as rest
-from multiraft.liveness import session_changes
-from multiraft.queues import apply_job, inbox
-from multiraft.queues import log_batch as writes
-from multiraft.scheduler import apply, scheduler
+from multiraft.engine.liveness import quiescence as rest
+from multiraft.engine.liveness import session_changes
+from multiraft.engine.queues import apply_job, inbox
+from multiraft.engine.queues import log_batch as writes
+from multiraft.engine.scheduler import apply, scheduler
 
 LOOKS: Final = 3
 """Looks at the clock in the time that a part of a pass may take."""

@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 import pytest
 
+from multiraft.engine.liveness import session_changes
+from multiraft.engine.liveness.leader_balance import next_leader
 from multiraft.errors import GroupNotFound
-from multiraft.liveness import session_changes
-from multiraft.liveness.leader_balance import next_leader
 from multiraft.messages import PLACED, Lane, Message, MessageType
 from multiraft.testing.simulator.world import Violation
 from tests.sim import state_rules

@@ -8,16 +8,16 @@ from typing import Any
 
 import attrs
 
-from multiraft.environment import MemoryDeparted
+from multiraft.engine.environment import MemoryDeparted
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.log_reader import LogReader
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.host.halves import Halves, _Birth
+from multiraft.engine.liveness import elections
+from multiraft.engine.liveness.elections import Elections
+from multiraft.engine.membership.founders import Founders
+from multiraft.engine.membership.splits import Splits
 from multiraft.errors import GroupExists, SnapshotUnavailable
-from multiraft.groups.group import Group
-from multiraft.groups.log_reader import LogReader
-from multiraft.groups.meta import GroupMeta
-from multiraft.host.halves import Halves, _Birth
-from multiraft.liveness import elections
-from multiraft.liveness.elections import Elections
-from multiraft.membership.founders import Founders
-from multiraft.membership.splits import Splits
 from multiraft.messages import Hello, HostMessage, Message, MessageType, Snapshot
 from multiraft.types import GroupId
 from tests.sim.address_mutants import SHOWN_BY

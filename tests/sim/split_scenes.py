@@ -8,7 +8,7 @@ from functools import partial
 from itertools import product
 from typing import Any
 
-from multiraft.groups.members import Step, Verb
+from multiraft.engine.groups.members import Step, Verb
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Lane, Message, MessageType
 from multiraft.testing.simulator.network import Network

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from multiraft.groups.group import Group
-from multiraft.groups.halves import Split
-from multiraft.groups.members import Change
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.halves import Split
+from multiraft.engine.groups.members import Change
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, MemberId, Role
 from tests.sim.invariants import Configuration, GroupHistory

@@ -11,11 +11,11 @@ from typing import Any
 
 import attrs
 
-from multiraft.groups.group import Group
-from multiraft.groups.members import Step, Verb
-from multiraft.groups.meta import GroupMeta
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.members import Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import Lane, Message
-from multiraft.raft.core import RaftRole
 from multiraft.testing.simulator.disk import PowerLost
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import MemberId, Role

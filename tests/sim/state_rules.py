@@ -11,15 +11,15 @@ import inspect
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
+from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.leader_reads import _holds_lease
 from multiraft.interfaces import GroupLog
-from multiraft.raft.core import RaftRole
-from multiraft.raft.leader_reads import _holds_lease
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import Entry, GroupId, Index
 
 if TYPE_CHECKING:
-    from multiraft.liveness.sessions import Attachment
+    from multiraft.engine.liveness.sessions import Attachment
     from tests.sim.host import SimHost
     from tests.sim.invariants import GroupHistory
     from tests.sim.journal import LogModel

@@ -27,9 +27,9 @@ from multiraft.cluster import Node, admin, exports
 from multiraft.cluster.bootstrap import create
 from multiraft.cluster.bootstrap.labels import check_start
 from multiraft.cluster.machine.machines import DIRECTORY, Directory, Machines, guarded
+from multiraft.engine.host.replace import replace_file
+from multiraft.engine.host.saved import saved_heads
 from multiraft.errors import MultiraftError
-from multiraft.host.replace import replace_file
-from multiraft.host.saved import saved_heads
 from multiraft.label import MACHINES, Label
 from multiraft.runtime import system
 from multiraft.testing.simulator.node import HERE, in_simulated_thread

@@ -16,8 +16,8 @@ from multiraft.cluster import Node
 from multiraft.cluster.bootstrap.dismissal import Dismissed
 from multiraft.cluster.machine.machines import DIRECTORY, Directory, guarded, machines_of
 from multiraft.cluster.model.table import HostState, Table
+from multiraft.engine.groups.members import Change, Membership
 from multiraft.errors import MemberRemoved, MultiraftError
-from multiraft.groups.members import Change, Membership
 from multiraft.label import MACHINES, Label
 from multiraft.messages import ConfChange
 from multiraft.types import KeyRange

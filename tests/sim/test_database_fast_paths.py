@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from multiraft.cluster.routing.batching import Batcher
+from multiraft.engine.groups.later import Later
 from multiraft.errors import NoLeader, StorageFailed
-from multiraft.groups.later import Later
 from multiraft.ranges import Abort
 from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.machine.evaluator import CARRIED_BYTES_MAX

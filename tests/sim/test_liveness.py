@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from multiraft.liveness import session_changes
+from multiraft.engine.liveness import session_changes
 from multiraft.testing.simulator.world import Violation
 from tests.sim.member_scenes import power_is_cut_while_a_snapshot_replaces_a_log
 from tests.sim.merge_mutants import SHOWN_BY

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from multiraft.groups.members import Step, Verb
+from multiraft.engine.groups.members import Step, Verb
 from tests.sim.members import Unheard
 from tests.sim.stage import Stage
 

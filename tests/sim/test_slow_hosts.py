@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from multiraft.liveness import readings, slowness
+from multiraft.engine.liveness import readings, slowness
 from multiraft.testing.simulator.world import Violation
 from tests.sim.cluster import Cluster
 from tests.sim.mutants import replaced

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from multiraft import Member
-from multiraft.host.handover import _hand_over, _heir
-from multiraft.liveness.readings import APPLY, DISK, Reading
+from multiraft.engine.host.handover import _hand_over, _heir
+from multiraft.engine.liveness.readings import APPLY, DISK, Reading
 from multiraft.status import SLOW_APPLY
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import outcome_of, simulated

@@ -3,7 +3,7 @@
 from contextlib import nullcontext
 from unittest.mock import patch
 
-from multiraft.groups import admission
+from multiraft.engine.groups import admission
 
 TIGHT_SEEDS = range(500, 1 << 62, 5)
 

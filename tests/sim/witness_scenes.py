@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from multiraft.groups.members import Step, Verb
-from multiraft.host.unions import _Ending
-from multiraft.membership.merges import STUCK_TIMEOUTS, Merges
+from multiraft.engine.groups.members import Step, Verb
+from multiraft.engine.host.unions import _Ending
+from multiraft.engine.membership.merges import STUCK_TIMEOUTS, Merges
 from multiraft.messages import Envelope, Lane
 from multiraft.testing.simulator.network import Network
 from multiraft.types import Role

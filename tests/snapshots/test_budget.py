@@ -3,10 +3,10 @@
 import pytest
 
 from multiraft import StateMachine
-from multiraft.groups.tail import Tail
+from multiraft.engine.groups.tail import Tail
+from multiraft.engine.snapshots import budget
+from multiraft.engine.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.messages import MessageType
-from multiraft.snapshots import budget
-from multiraft.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.storage.index import STRIDE
 from tests.host.machines import Counter
 from tests.scheduler.bench_host import Answer, BenchHost

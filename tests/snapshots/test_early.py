@@ -3,7 +3,7 @@
 import pytest
 
 from multiraft import StateMachine
-from multiraft.snapshots.take import REPLAY_S
+from multiraft.engine.snapshots.take import REPLAY_S
 from tests.host.test_recovery import force
 from tests.scheduler.bench_host import Answer, BenchHost
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from multiraft.groups.members import Change, Membership, Step, Verb
+from multiraft.engine.groups.members import Change, Membership, Step, Verb
 from multiraft.messages import ConfChange, EntryKind, MessageType, Run
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.types import Role

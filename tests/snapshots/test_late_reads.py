@@ -10,7 +10,7 @@ import pytest
 from multiraft import Entry, KeyRange
 from multiraft.cluster.machine import receipts
 from multiraft.cluster.machine.machines import Guarded, pack
-from multiraft.groups.contract import captured
+from multiraft.engine.groups.contract import captured
 from multiraft.ranges.feeds.pages import PageReader
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model import legacy

@@ -2,9 +2,9 @@
 
 import pytest
 
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.errors import GroupFailed, OutcomeUnknown
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.meta import GroupMeta
 from multiraft.messages import MessageType
 from tests.host.machines import BlockingJournal
 from tests.host.test_recovery import follow

@@ -5,11 +5,11 @@ import random
 
 import pytest
 
+from multiraft.engine.snapshots import budget
+from multiraft.engine.snapshots.budget import Costs
+from multiraft.engine.snapshots.take import BATCHED_BYTES_MAX
 from multiraft.interfaces import CapturedState
 from multiraft.messages import MessageType
-from multiraft.snapshots import budget
-from multiraft.snapshots.budget import Costs
-from multiraft.snapshots.take import BATCHED_BYTES_MAX
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from tests.host.machines import Counter

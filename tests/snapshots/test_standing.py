@@ -3,14 +3,14 @@
 import attrs
 import pytest
 
+from multiraft.engine.groups.halves import HALF_INDEX, Split
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.unions import Unite
+from multiraft.engine.snapshots.standing import standing_of
 from multiraft.errors import MemberForgotten, SnapshotInvalid, StorageFailed
-from multiraft.groups.halves import HALF_INDEX, Split
-from multiraft.groups.members import Change, Step, Verb
-from multiraft.groups.meta import GroupMeta
-from multiraft.groups.unions import Unite
 from multiraft.interfaces import SnapshotFile
 from multiraft.messages import EntryKind, HardState, Run
-from multiraft.snapshots.standing import standing_of
 from multiraft.storage.memory import MemoryFiles
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.test_apply_paths import Durable, send

@@ -8,11 +8,11 @@ from unittest.mock import patch
 
 import pytest
 
+from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.snapshots.budget import FULL_DISK_BYTES
+from multiraft.engine.snapshots.take import HELD_INTERVALS
 from multiraft.errors import SnapshotInvalid, StorageFull
-from multiraft.groups.members import Change, Step, Verb
 from multiraft.messages import EntryKind, MessageType, Run
-from multiraft.snapshots.budget import FULL_DISK_BYTES
-from multiraft.snapshots.take import HELD_INTERVALS
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.types import Role
 from tests.host.machines import Journal

@@ -15,7 +15,7 @@ import pytest
 from multiraft import Abort, LaterVersion, StorageFailed
 from multiraft.cluster.machine.receipts import Stored
 from multiraft.database_errors import unless_aborted
-from multiraft.groups.causes import is_storage_error
+from multiraft.engine.groups.causes import is_storage_error
 from multiraft.sqlite import files
 from tests.sqlite.machines import SERIES, catching
 

@@ -266,7 +266,7 @@ def _load_code(asked: dict[str, Any], modes: Sequence[str]) -> None:
     if machines is None and proposal is None:
         return
     from multiraft.cli.lab.machine_host import payload_of
-    from multiraft.host.factory import load_factory
+    from multiraft.engine.host.factory import load_factory
     from multiraft.runtime.application import load_callable
 
     if modes[0] not in ("write", "callback-write", "idle"):

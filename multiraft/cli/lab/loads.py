@@ -12,8 +12,8 @@ import trio
 
 from multiraft.cli.lab.arrivals import Arrivals
 from multiraft.database_errors import Abort
+from multiraft.engine.groups.group import Group
 from multiraft.errors import NoLeader, OutcomeUnknown, ProposalDropped
-from multiraft.groups.group import Group
 
 SAMPLE_EVERY = 16
 """Every so many operations of a task the latency is taken, which costs two readings of the clock."""

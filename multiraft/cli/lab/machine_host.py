@@ -17,9 +17,9 @@ from multiraft.cli.lab.loads import Load
 from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.cluster.routing.moments import packed, wants_moments
 from multiraft.database_errors import Abort, unless_aborted
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.factory import load_factory, opened_factory
 from multiraft.errors import ConfigError, MultiraftError
-from multiraft.groups.group import Group
-from multiraft.host.factory import load_factory, opened_factory
 from multiraft.runtime.application import load_callable
 from multiraft.transport.visits import raise_file_limit
 from multiraft.types import KeyRange

@@ -24,9 +24,9 @@ from multiraft.cli.lab.loads import BACKOFF_S, TRANSIENT, Load
 from multiraft.cli.lab.transaction_load import TransactionLoad
 from multiraft.cli.lab.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
 from multiraft.cluster import Node, PeersConfig
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.errors import MembershipRejected
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.types import FUNCTIONS, strings

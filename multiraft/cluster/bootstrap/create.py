@@ -20,9 +20,9 @@ from multiraft.cluster.bootstrap.unfinished import begin_restore, end_restore
 from multiraft.cluster.machine.standing import key_range, never_ran
 from multiraft.cluster.model.config import ClusterConfig
 from multiraft.cluster.model.partition import Ranges
+from multiraft.engine.host.host import Host
+from multiraft.engine.host.saved import overlapping, why_incomplete
 from multiraft.errors import ConfigError, MultiraftError
-from multiraft.host.host import Host
-from multiraft.host.saved import overlapping, why_incomplete
 from multiraft.label import write_label
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each

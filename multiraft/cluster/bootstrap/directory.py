@@ -30,10 +30,10 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, is_member, present
 from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.site import Site
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.asking import ask_each
+from multiraft.engine.host.host import Host
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.group import Group
-from multiraft.host.asking import ask_each
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
 from multiraft.types import Member, Role

@@ -7,8 +7,8 @@ from typing import Final
 import trio
 
 from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 
 REMOVAL_S: Final = 1.0

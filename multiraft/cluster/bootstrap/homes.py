@@ -23,8 +23,8 @@ from multiraft.cluster.bootstrap.identity import cluster_of, shares
 from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.host.host import Host
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.types import GroupId
 

@@ -16,10 +16,10 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups, present
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.host import Host
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
-from multiraft.groups.later import Later
-from multiraft.host.host import Host
 from multiraft.label import Label
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each

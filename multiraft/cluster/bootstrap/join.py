@@ -20,6 +20,7 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups, present
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.host_state import as_keeper
 from multiraft.errors import (
     ConfigError,
     HostClosed,
@@ -29,7 +30,6 @@ from multiraft.errors import (
     NoLeader,
     OutcomeUnknown,
 )
-from multiraft.groups.host_state import as_keeper
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, Role

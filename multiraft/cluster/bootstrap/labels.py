@@ -7,8 +7,8 @@ from pathlib import Path
 
 import attrs
 
+from multiraft.engine.host.saved import label_of_backup
 from multiraft.errors import ConfigError
-from multiraft.host.saved import label_of_backup
 from multiraft.label import FILE, Label, read_label, write_label
 from multiraft.logs import get_logger
 

@@ -14,9 +14,9 @@ import trio
 from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.machine.standing import committed, is_member, key_range
 from multiraft.cluster.model.partition import FIRST_GROUP, GROUPS_MAX, Ranges
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange

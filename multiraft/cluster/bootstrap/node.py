@@ -25,13 +25,13 @@ from multiraft.cluster.model.config import ClusterConfig
 from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.routing.outages import watch_outages
 from multiraft.cluster.routing.strangers import is_barred
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.host.host import Host
 from multiraft.errors import (
     ConfigError,
     NoLeader,
 )
 from multiraft.failover import identity
-from multiraft.groups.host_state import as_keeper
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.types import DIRECTORY, GroupId, KeyRange
 
@@ -143,7 +143,7 @@ class Node:
                 nursery.start_soon(compare, host, join if restarted or not peers else ())
                 nursery.start_soon(tell_strangers, cluster.router)
                 nursery.start_soon(tell_of_removal, host)
-                nursery.start_soon(watch_outages, cluster.router, host._scheduler.admission)
+                nursery.start_soon(watch_outages, cluster.router, host.upper.engine.admission)
             if needs_table:
                 with trio.move_on_after(KNOWN_S if restarted else inf):
                     while cluster.reconciler.own is None or not cluster.router.table.complete:  # noqa: ASYNC110 - it comes with the log

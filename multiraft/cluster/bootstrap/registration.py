@@ -17,8 +17,8 @@ from multiraft.cluster.machine.machines import DIRECTORY, MOVE
 from multiraft.cluster.machine.standing import initial_hosts
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.host.host import Host
 from multiraft.errors import HostClosed, MembershipRejected, MultiraftError
-from multiraft.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.protocols import MOVES_PROTOCOL
 

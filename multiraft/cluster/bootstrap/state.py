@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 import cbor2
 
 if TYPE_CHECKING:
-    from multiraft.groups.group import Group
+    from multiraft.engine.groups.group import Group
 
 FOUNDED, MEMBERS, SAID_IN, INSTEAD_OF = range(4)
 """What is said of the founders: the directory's generation; its first members; the generation of the group in

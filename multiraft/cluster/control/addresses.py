@@ -12,8 +12,8 @@ from typing import Final
 
 from multiraft.cluster.machine.standing import home_of, leads, present, stamp
 from multiraft.cluster.model.table import HostState, Table
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.types import MemberId, Role
 

@@ -11,8 +11,8 @@ from multiraft.cluster.control.others import OtherHosts
 from multiraft.cluster.machine.standing import is_stopped
 from multiraft.cluster.planning.notices import ALL_WELL, REASON_CHARS, Notice, Room, missing_functions
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.causes import stop_reason
 from multiraft.errors import MultiraftError
-from multiraft.groups.causes import stop_reason
 from multiraft.status import StoppedReplica
 from multiraft.types import GroupId
 

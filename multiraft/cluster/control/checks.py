@@ -14,10 +14,10 @@ from multiraft.cluster.control.provisioning import propose
 from multiraft.cluster.control.voters import Ask
 from multiraft.cluster.machine.standing import is_blank, is_member, leads, present, stamp
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.checks import has_hook, is_inconsistent
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.host_state import as_keeper
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.checks import has_hook, is_inconsistent
-from multiraft.groups.group import Group
-from multiraft.groups.host_state import as_keeper
 from multiraft.logs import get_logger
 from multiraft.types import GroupId, Member, Role
 

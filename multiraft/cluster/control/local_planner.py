@@ -32,8 +32,8 @@ from multiraft.cluster.planning.writers import (
     Writing,
 )
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
 from multiraft.types import GroupId
 
 RETURN: Final = "cluster-return-leader"

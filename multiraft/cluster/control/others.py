@@ -24,9 +24,9 @@ from multiraft.cluster.machine.standing import leads, present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.notices import ALL_WELL, Notice
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.host import Host
 from multiraft.errors import MultiraftError
-from multiraft.groups.later import Later
-from multiraft.host.host import Host
 from multiraft.protocols import RELAY_PROTOCOL
 from multiraft.runtime.tasks import run_each
 from multiraft.types import DIRECTORY, Role

@@ -56,9 +56,9 @@ from multiraft.cluster.sizing.loads import Loads
 from multiraft.cluster.sizing.mergeable import Verdicts
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.cluster.sizing.uniter import Uniter
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.asking import try_call
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.group import Group
-from multiraft.host.asking import try_call
 from multiraft.logs import get_logger
 from multiraft.moved import gained_fields
 from multiraft.protocols import APPLY_LAG_PROTOCOL, CALLS_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL

@@ -34,6 +34,8 @@ from multiraft.cluster.model.table import GroupRow, HostRow, HostState, dropped_
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import (
     GroupNotFound,
@@ -45,8 +47,6 @@ from multiraft.errors import (
     StateMachineFailed,
     StorageFailed,
 )
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.protocols import PROVISIONING_PROTOCOL
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange, Role

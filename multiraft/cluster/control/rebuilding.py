@@ -36,10 +36,10 @@ from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.planning.notices import ALL_WELL, Room
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.causes import causes, is_storage_error
+from multiraft.engine.groups.checks import mismatch_reason
+from multiraft.engine.groups.group import Group
 from multiraft.errors import LaterVersion, StateMachineFailed
-from multiraft.groups.causes import causes, is_storage_error
-from multiraft.groups.checks import mismatch_reason
-from multiraft.groups.group import Group
 from multiraft.logs import get_logger
 from multiraft.types import GroupId, MemberId, Role
 

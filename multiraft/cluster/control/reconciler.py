@@ -54,13 +54,13 @@ from multiraft.cluster.model.table import GroupRow, HostRow, HostState, dropped_
 from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.planning.pace import Timetable
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.checks import mismatch_reason
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.host_state import as_keeper
+from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.logged import freezes_of, may_merge
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
 from multiraft.events import Event, GroupUnited, PeerUp
-from multiraft.groups.checks import mismatch_reason
-from multiraft.groups.group import Group
-from multiraft.groups.host_state import as_keeper
-from multiraft.groups.later import Later
-from multiraft.groups.logged import freezes_of, may_merge
 from multiraft.logs import get_logger
 from multiraft.protocols import PARENTS_PROTOCOL
 from multiraft.runtime.tasks import run_each

@@ -14,8 +14,8 @@ from multiraft.cluster.model.moves import VOTERS_MAX, Step, directory_step, vote
 from multiraft.cluster.model.table import HostState, Table
 from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.routing.router import Router
+from multiraft.engine.groups.group import Group
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.group import Group
 from multiraft.logs import get_logger
 from multiraft.types import Member, MemberId, Role
 

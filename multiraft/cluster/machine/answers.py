@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.groups.machine_pool import SlowTurns
+from multiraft.engine.groups.machine_pool import SlowTurns
 from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.runtime.shares import Limiter
 

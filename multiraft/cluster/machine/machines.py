@@ -25,8 +25,8 @@ from multiraft.cluster.machine.receipts import (
 )
 from multiraft.cluster.model.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.cluster.planning.pace import PLANS_KEPT, Planned
+from multiraft.engine.groups.contract import captured, restore
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
-from multiraft.groups.contract import captured, restore
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.runtime.moment import Moment
 from multiraft.size_hooks import measured

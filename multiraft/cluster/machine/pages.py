@@ -8,11 +8,11 @@ import cbor2
 
 from multiraft.cluster.machine.receipts import Token
 from multiraft.cluster.machine.standing import key_range
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.halves import Split
+from multiraft.engine.groups.tail import Tail
+from multiraft.engine.groups.unions import Unite
 from multiraft.errors import EntriesCompacted, RangeChanged
-from multiraft.groups.group import Group
-from multiraft.groups.halves import Split
-from multiraft.groups.tail import Tail
-from multiraft.groups.unions import Unite
 from multiraft.types import Entry, Index, KeyRange
 
 

@@ -18,8 +18,8 @@ import cbor2
 
 from multiraft.backup import RECEIPTS_MARK as MARK
 from multiraft.cbor import sort_sets
+from multiraft.engine.groups.contract import PromiseBroken, results_of
 from multiraft.errors import IdempotencyError
-from multiraft.groups.contract import PromiseBroken, results_of
 from multiraft.interfaces import StateMachine
 from multiraft.runtime.moment import Moment
 from multiraft.types import Entry, Index, KeyRange, Receipt

@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.table import GroupRow
-from multiraft.groups.group import Group
-from multiraft.host.handover import give_way
-from multiraft.host.host import Host
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.handover import give_way
+from multiraft.engine.host.host import Host
 from multiraft.protocols import PLACEMENT_PROTOCOL
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 

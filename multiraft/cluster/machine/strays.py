@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.table import Table
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.types import GroupId, KeyRange
 
 

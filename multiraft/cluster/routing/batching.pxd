@@ -2,7 +2,7 @@ import cython
 from libc.stdint cimport int64_t
 
 from multiraft.cluster.routing.range_map cimport RangeMap
-from multiraft.groups.admission cimport Admission, Ticket
+from multiraft.engine.groups.admission cimport Admission, Ticket
 
 cdef class Routed:
     cdef public Batch batch

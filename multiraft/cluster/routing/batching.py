@@ -19,9 +19,9 @@ from collections import deque
 from typing import Any, Final, Protocol
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.engine.groups.admission import DELAY_S_MIN, GAVE_UP, Admission, Ticket
+from multiraft.engine.host.unexpected import log_unexpected
 from multiraft.errors import OutcomeUnknown, ProposalDropped
-from multiraft.groups.admission import DELAY_S_MIN, GAVE_UP, Admission, Ticket
-from multiraft.host.unexpected import log_unexpected
 from multiraft.runtime.shares import Limiter
 
 BATCH_REQUESTS: Final = 256

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, cast
 
 from multiraft.cluster.machine.machines import DIRECTORY, Guarded, pack, pack_timed
 from multiraft.cluster.machine.receipts import Token
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.protocols import MOMENTS_PROTOCOL
 from multiraft.runtime.moment import new_moment
 
 if TYPE_CHECKING:
-    from multiraft.scheduler.scheduler import Scheduler
+    from multiraft.engine.scheduler.scheduler import Scheduler
 
 
 def wants_moments(group: Group) -> bool:

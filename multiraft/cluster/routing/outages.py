@@ -13,7 +13,7 @@ import trio
 
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.routing.router import Router
-from multiraft.groups.admission import Admission
+from multiraft.engine.groups.admission import Admission
 from multiraft.types import GroupId, Role
 
 LOOK_S: Final = 0.5

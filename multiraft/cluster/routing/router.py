@@ -30,6 +30,8 @@ from multiraft.cluster.routing.wire import (
     is_elsewhere,
     plain,
 )
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.errors import (
     ClusterMismatch,
     GroupMerged,
@@ -43,8 +45,6 @@ from multiraft.errors import (
     StateMachineFailed,
     StorageFull,
 )
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Role
 
 RELAY: Final = "relay"

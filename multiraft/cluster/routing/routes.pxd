@@ -1,7 +1,7 @@
 import cython
 
 from multiraft.cluster.routing.range_map cimport RangeMap
-from multiraft.groups.replica cimport Replica
+from multiraft.engine.groups.replica cimport Replica
 
 cdef class Routes:
     cdef public RangeMap ranges

@@ -23,15 +23,15 @@ from multiraft.cluster.routing.wire import (
     is_elsewhere,
     owner_of,
 )
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.host import Host
+from multiraft.engine.host.unexpected import failure
 from multiraft.errors import (
     ClusterMismatch,
     HostUnreachable,
     OutcomeUnknown,
 )
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
-from multiraft.host.host import Host
-from multiraft.host.unexpected import failure
 from multiraft.types import GroupId, KeyRange, Member, Role
 
 CALL: Final = "cluster-at"

@@ -9,7 +9,7 @@ from typing import Final
 
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.routes import Routes
-from multiraft.host.upper import Callee
+from multiraft.engine.host.upper import Callee
 
 INTERNAL: Final = ("cluster-", "cluster.", "ranges-", "redis-", "check-")
 """How the names of the cluster's own calls begin."""

@@ -18,9 +18,9 @@ from multiraft.cluster.routing.moments import packed, takes_moments, wants_momen
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import is_elsewhere
+from multiraft.engine.groups.group import Group
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown, ProposalDropped
-from multiraft.groups.group import Group
 from multiraft.protocols import KEYED_PROTOCOL
 
 AT_ONCE: Final = 4096

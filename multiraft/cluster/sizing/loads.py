@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.types import GroupId
 
 SMOOTH: Final = 0.3

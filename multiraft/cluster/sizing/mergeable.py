@@ -14,8 +14,8 @@ import trio
 from multiraft.cluster.machine.machines import Guarded
 from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.model.settings import Settings
-from multiraft.groups.group import Group
-from multiraft.host.host import Host
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.host import Host
 from multiraft.types import GroupId
 
 CHECKS: Final = 20

@@ -21,8 +21,8 @@ import trio
 from multiraft.cluster.machine.machines import Divisible, Guarded, SizeQuery
 from multiraft.cluster.machine.standing import key_range, written
 from multiraft.cluster.model.settings import Settings
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 

@@ -26,8 +26,8 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.sizing.loads import Loads
 from multiraft.cluster.sizing.sizes import Sizes, share_limit
+from multiraft.engine.groups.group import Group
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.group import Group
 from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId

@@ -25,9 +25,9 @@ from multiraft.cluster.routing.router import Router
 from multiraft.cluster.sizing.mergeable import accepts
 from multiraft.cluster.sizing.sizes import QUARTER
 from multiraft.cluster.sizing.splitter import Splitter
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.asking import try_call
 from multiraft.errors import HostClosed, MultiraftError
-from multiraft.groups.group import Group
-from multiraft.host.asking import try_call
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, Role

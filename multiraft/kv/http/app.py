@@ -30,8 +30,8 @@ from werkzeug.routing import BaseConverter
 from multiraft.admin import app as admin
 from multiraft.admin.guard import Guard, check_origin
 from multiraft.admin.web import TOO_MANY_STREAMS, HttpApp
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError
-from multiraft.groups.later import Later
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
 from multiraft.kv.http.batch import Batch, read_batch

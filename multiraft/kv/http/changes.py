@@ -11,7 +11,7 @@ from quart import Response
 from quart.wrappers.response import ResponseBody
 
 from multiraft.admin.web import HttpApp
-from multiraft.host.unexpected import failure
+from multiraft.engine.host.unexpected import failure
 from multiraft.kv.http.answers import Failure, failure_of
 from multiraft.kv.http.bodies import JSON, BadRequest, Format
 from multiraft.kv.types.changed import visible

@@ -24,9 +24,9 @@ import outcome
 import trio
 
 from multiraft.admin.memory import SMALL_BYTES, Pool, Reservation
+from multiraft.engine.host.unexpected import contained
 from multiraft.errors import MultiraftError
 from multiraft.failover import CLUSTER_HEADER, is_same_cluster
-from multiraft.host.unexpected import contained
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
 from multiraft.kv.http.bodies import JSON, BadRequest, Format

@@ -13,8 +13,8 @@ from typing import Any, Final
 import attrs
 import trio
 
+from multiraft.engine.host.unexpected import failure
 from multiraft.errors import fresh
-from multiraft.host.unexpected import failure
 from multiraft.kv.redis.commands.plan import Blocking, Plan
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.types import keys, lists, sorted_sets

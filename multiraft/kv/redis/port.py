@@ -23,7 +23,7 @@ from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
 from multiraft.admin.web import clients_max
 from multiraft.compiled import task_entry
-from multiraft.host.unexpected import contained, log_unexpected
+from multiraft.engine.host.unexpected import contained, log_unexpected
 from multiraft.kv.redis.budget import Shares
 from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
 from multiraft.kv.redis.intake import Intake

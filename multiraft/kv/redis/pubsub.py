@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import cbor2
 
 from multiraft.cbor import loads
-from multiraft.host.asking import ask_each
+from multiraft.engine.host.asking import ask_each
 from multiraft.kv.redis.arity import wrong_arity
 from multiraft.kv.redis.commands.reply import Push, Reply
 from multiraft.kv.redis.glob import matcher

@@ -15,7 +15,7 @@ import cbor2
 import trio
 
 from multiraft.cbor import loads
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.kv.redis import listing, pubsub
 from multiraft.kv.redis.arity import ARITIES, CLUSTER_MODE, WRITES, check_command
 from multiraft.kv.redis.commands import COMMANDS

@@ -16,9 +16,9 @@ import trio
 
 from multiraft.admin.guard import is_loopback
 from multiraft.cbor import loads
+from multiraft.engine.host.asking import ask_each
+from multiraft.engine.host.unexpected import contained
 from multiraft.errors import MultiraftError
-from multiraft.host.asking import ask_each
-from multiraft.host.unexpected import contained
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.types import keys

@@ -16,8 +16,8 @@ from typing import Final
 import trio
 
 from multiraft.admin.memory import LARGE_BYTES, Reservation
+from multiraft.engine.host.unexpected import contained, log_unexpected
 from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.kv.redis import clients, listing, pubsub, scripts, sentinel
 from multiraft.kv.redis.arity import WRITES, check_command
 from multiraft.kv.redis.blocking import Blocked

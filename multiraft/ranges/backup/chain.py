@@ -17,7 +17,7 @@ import cbor2
 
 from multiraft.backup import Manifest, SavedRange, read_chain, write_manifest
 from multiraft.database_errors import BackupFailed
-from multiraft.host.saved import RangeFile, saved_chunks
+from multiraft.engine.host.saved import RangeFile, saved_chunks
 from multiraft.ranges.backup.pages import BaseMarks, Segment, tables
 from multiraft.ranges.machine.receipts import HORIZONS, HORIZONS_SLOT
 from multiraft.ranges.state.rows import NUMBER, PENDING

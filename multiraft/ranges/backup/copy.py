@@ -17,8 +17,8 @@ import trio
 
 from multiraft.backup import MANIFEST, BackupWriter, Manifest, SavedRange, range_files, write_manifest
 from multiraft.database_errors import BackupFailed
+from multiraft.engine.host.saved import has_group_snapshots
 from multiraft.errors import ConfigError, HostUnreachable, OutcomeUnknown
-from multiraft.host.saved import has_group_snapshots
 from multiraft.label import Label, write_label
 from multiraft.ranges.backup.chain import Chain, RangeWriter
 from multiraft.ranges.backup.pages import Segment

@@ -14,9 +14,9 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.machine.standing import key_range, leads
 from multiraft.database_errors import BackupFailed
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.ranges.backup.pages import BaseMarks, read_page
 from multiraft.ranges.backup.protocol import CALL, LEASE_S, PIN, READ, RELEASE, RESUME, encode_error
 from multiraft.ranges.machine.machine import RangeMachine

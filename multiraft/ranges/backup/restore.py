@@ -7,9 +7,9 @@ import shutil
 from pathlib import Path
 
 from multiraft.backup import STAGING, read_manifest
+from multiraft.engine.host.open import locked
+from multiraft.engine.host.saved import why_incomplete
 from multiraft.errors import ConfigError
-from multiraft.host.open import locked
-from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
 from multiraft.runtime.system import sync_directory
 

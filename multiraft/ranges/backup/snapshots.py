@@ -13,8 +13,8 @@ import cbor2
 import trio
 
 from multiraft.database_errors import SnapshotLost, TooManySnapshots
+from multiraft.engine.groups.group import Group
 from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
-from multiraft.groups.group import Group
 from multiraft.ranges.backup.cut import ROUND_S, Cuts
 from multiraft.ranges.backup.pins import Pinned, Pinning
 from multiraft.ranges.backup.protocol import (

@@ -10,9 +10,9 @@ from typing import Any, Final
 import trio
 
 from multiraft.database_errors import Compacted
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.unexpected import log_unexpected
 from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.groups.group import Group
-from multiraft.host.unexpected import log_unexpected
 from multiraft.ranges.feeds.cursors import Cursor, Piece, advanced, has_reached, pieces_from
 from multiraft.ranges.feeds.pages import COMPACTED, NOT_RETAINED, PageReader, find_problem, first_unread
 from multiraft.ranges.machine.history import position_after

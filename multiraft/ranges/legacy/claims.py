@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import cast
 
+from multiraft.engine.groups.group import Group
 from multiraft.errors import ProposalDropped
-from multiraft.groups.group import Group
 from multiraft.protocols import FOUND_PROTOCOL
 from multiraft.ranges.machine.claims import CLAIM_BYTES
 from multiraft.ranges.machine.machine import RangeMachine

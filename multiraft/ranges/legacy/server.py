@@ -10,9 +10,9 @@ from typing import Any, Final
 from multiraft import values
 from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.wire import is_elsewhere
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.errors import GroupMerged, MultiraftError, OutcomeUnknown, ProposalTooLarge, StorageFull
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.ranges.model.calls import ReadBody, first_key
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps

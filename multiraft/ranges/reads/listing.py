@@ -13,8 +13,8 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.routing.range_map import Range
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown
-from multiraft.groups.group import Group
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import (
     Clear,

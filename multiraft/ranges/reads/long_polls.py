@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
 from multiraft.ranges.requests.replica import Replicas, machine_of, reachable
 
 POLL_S: Final = 10.0

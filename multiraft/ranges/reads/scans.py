@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.ranges.machine.keyspace import PURGE_KEYS, Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.item import Pair

@@ -9,9 +9,9 @@ from typing import Final
 import attrs
 import trio
 
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host.unexpected import failure
 from multiraft.errors import NOT_HERE, MultiraftError, SnapshotUnavailable, fresh
-from multiraft.groups.group import Group
-from multiraft.host.unexpected import failure
 from multiraft.ranges.model.calls import Seen
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.reads.long_polls import LongPolls

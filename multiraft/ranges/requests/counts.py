@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.requests.replica import Replicas, machine_of

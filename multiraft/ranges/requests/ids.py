@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from multiraft.cluster.routing.range_map import RangeMap
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.ranges.model.commands import Body, Clear, Put, Write
 from multiraft.ranges.model.spans import Span
 from multiraft.types import GroupId

@@ -13,8 +13,8 @@ import trio
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.database_errors import TransactionTooLarge
+from multiraft.engine.groups.later import Later
 from multiraft.error_kinds import Kind
-from multiraft.groups.later import Later
 from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
 from multiraft.ranges.model.calls import result_bytes
 from multiraft.ranges.model.commands import Call

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.ranges.model.spans import EVERYTHING, Span, overlap, within
 
 

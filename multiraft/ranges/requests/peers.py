@@ -15,8 +15,8 @@ import trio
 
 from multiraft.cluster.control.others import OtherHosts, Polled, has_witness
 from multiraft.database_errors import UpgradeInProgress
+from multiraft.engine.groups.later import Later
 from multiraft.errors import NoLeader
-from multiraft.groups.later import Later
 from multiraft.protocols import DATABASE_PROTOCOL, EFFECTS_PROTOCOL
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands

@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, Final
 
 from multiraft.database_errors import TransactionTooLarge
-from multiraft.groups.group import Group
+from multiraft.engine.groups.group import Group
 from multiraft.ranges.machine.execution import CHANGED_BYTES_MAX, RESULT_BYTES_MAX, packed_effect, run_calls
 from multiraft.ranges.machine.expiry import report
 from multiraft.ranges.machine.keyspace import Keyspace

@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError
-from multiraft.groups.later import Later
 from multiraft.ranges.model.commands import (
     Close,
 )

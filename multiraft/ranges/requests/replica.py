@@ -12,10 +12,10 @@ import trio
 from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.unexpected import failure, log_unexpected
 from multiraft.errors import GroupMerged, MultiraftError, NoLeader, OutcomeUnknown, SnapshotUnavailable
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
-from multiraft.host.unexpected import failure, log_unexpected
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import run_calls, validate
 from multiraft.ranges.machine.expiry import delaying_expiry, next_expiry, report

@@ -8,8 +8,8 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 
 import trio
 
+from multiraft.engine.host.unexpected import contained, log_unexpected
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
-from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.ranges.requests.partial_reads import PartialReads
 from multiraft.runtime.shares import Limiter, slots
 from multiraft.types import GroupId

@@ -14,9 +14,9 @@ from typing import Final
 import trio
 
 from multiraft.database_errors import Restart, WatchConflict
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.unexpected import failure
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
-from multiraft.groups.later import Later
-from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, pack, put_effect, unpack

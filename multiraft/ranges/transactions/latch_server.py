@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from multiraft.groups.later import Later
-from multiraft.host.host import Host
+from multiraft.engine.groups.later import Later
+from multiraft.engine.host.host import Host
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.latch_table import Claim, LatchTable, Modes
 from multiraft.values import loads

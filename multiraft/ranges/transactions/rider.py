@@ -12,8 +12,8 @@ from typing import Any, Final, TypeVar
 import trio
 
 from multiraft.database_errors import Restart
+from multiraft.engine.groups.proposals import listens
 from multiraft.errors import MultiraftError
-from multiraft.groups.proposals import listens
 from multiraft.ranges.machine.runner import Diverted
 from multiraft.ranges.model.calls import result_bytes
 from multiraft.ranges.model.commands import Call

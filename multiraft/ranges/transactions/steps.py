@@ -7,8 +7,8 @@ from typing import Any
 
 import trio
 
+from multiraft.engine.groups.later import Later
 from multiraft.errors import HostClosed, outcome_unknown
-from multiraft.groups.later import Later
 from multiraft.ranges.transactions.transaction import Body, Transaction
 
 

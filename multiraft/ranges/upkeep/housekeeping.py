@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from multiraft.cluster.machine.standing import leads
+from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
 from multiraft.ranges.model.commands import (
     Expire,

@@ -12,9 +12,9 @@ import trio
 
 from multiraft.cluster.control.others import Polled
 from multiraft.cluster.machine.standing import leads
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError
-from multiraft.groups.group import Group
-from multiraft.groups.later import Later
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.commands import FORMAT_EFFECTS, Expire, encode
 from multiraft.ranges.requests.peers import Peers

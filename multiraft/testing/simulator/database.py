@@ -8,7 +8,7 @@ from typing import Any
 
 from multiraft.cluster import Cluster, ClusterConfig, Node
 from multiraft.cluster.machine.machines import machines_of
-from multiraft.host.host import Host
+from multiraft.engine.host.host import Host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.ranges.database import Database
 from multiraft.ranges.machine.machine import RangeMachines

@@ -16,9 +16,9 @@ from typing import Final
 
 from multiraft.cluster import Cluster, ClusterConfig
 from multiraft.cluster.machine.machines import machines_of
-from multiraft.groups.guard import Abort
-from multiraft.host.factory import AnyFactory, opened_factory
-from multiraft.host.host import Host
+from multiraft.engine.groups.guard import Abort
+from multiraft.engine.host.factory import AnyFactory, opened_factory
+from multiraft.engine.host.host import Host
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
 from multiraft.testing.simulator.node import ClusterSimulation, NodeProcess
 from multiraft.testing.simulator.traps import Trap

@@ -13,18 +13,18 @@ import trio
 
 from multiraft.cluster import Cluster, ClusterConfig, Node
 from multiraft.cluster.control import local_planner, overseer
+from multiraft.engine.groups.waiters import TaskWaiter
+from multiraft.engine.host import health
+from multiraft.engine.host import host as host_module
+from multiraft.engine.host.calls import Calls
+from multiraft.engine.host.folder import Leftovers
+from multiraft.engine.host.host import Host
+from multiraft.engine.host.process import Young
+from multiraft.engine.host.recovery import Recovery
+from multiraft.engine.host.tombstones import Tombstones
+from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import HostClosed
-from multiraft.groups.waiters import TaskWaiter
-from multiraft.host import health
-from multiraft.host import host as host_module
-from multiraft.host.calls import Calls
-from multiraft.host.folder import Leftovers
-from multiraft.host.host import Host
-from multiraft.host.process import Young
-from multiraft.host.recovery import Recovery
-from multiraft.host.tombstones import Tombstones
 from multiraft.runtime import moment
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.testing.simulator.disk import SimExecutor

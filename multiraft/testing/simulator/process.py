@@ -9,20 +9,20 @@ from typing import Protocol
 
 from multiraft.agreement import HostSettings
 from multiraft.config import HostConfig
-from multiraft.environment import Environment, MemoryDeparted, WallClock
-from multiraft.errors import MultiraftError
-from multiraft.host.identity import (
+from multiraft.engine.environment import Environment, MemoryDeparted, WallClock
+from multiraft.engine.host.identity import (
     Identity,
     begin_anew,
     known_log_end,
     start_identity,
 )
-from multiraft.host.registry import Registry
-from multiraft.host.runner import Receiver
+from multiraft.engine.host.registry import Registry
+from multiraft.engine.host.runner import Receiver
+from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.errors import MultiraftError
 from multiraft.interfaces import LogStore, MachineFactory, Random, SnapshotOffer
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.protocols import PROTOCOL_NEWEST
-from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store

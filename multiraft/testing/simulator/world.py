@@ -12,7 +12,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 
-from multiraft.groups.guard import Abort
+from multiraft.engine.groups.guard import Abort
 
 LINES_KEPT = 300
 """Trace lines that a failure is reported with, at most."""

@@ -8,7 +8,7 @@ import trio
 
 from multiraft import ClusterMismatch, Host, MembershipRejected, NoLeader
 from multiraft.cluster.bootstrap.identity import PROGRAM, RUNS, check_alike
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.label import MACHINES, NAMES_MAX, Label
 from multiraft.types import DIRECTORY
 from tests.cluster.tenant_fleet import isolate, revive, start

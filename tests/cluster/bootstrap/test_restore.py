@@ -16,7 +16,7 @@ from multiraft import ConfigError, Entry, HostConfig, MembershipRejected, StateM
 from multiraft.cli import main
 from multiraft.cluster import Cluster, ClusterConfig, open_cluster
 from multiraft.cluster.routing.routes import BARRIER
-from multiraft.groups.host_state import as_keeper
+from multiraft.engine.groups.host_state import as_keeper
 from multiraft.kv.serve import open_kv
 from tests.processes.joined import command, processes, until, write
 from tests.processes.launcher import ServeHost

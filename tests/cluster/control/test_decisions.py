@@ -15,9 +15,9 @@ from multiraft import HostUnreachable, MembershipRejected
 from multiraft.cluster.control.reconciler import ANSWER_S, OUTDATED, Reconciler
 from multiraft.cluster.machine.standing import TAGS, Stand
 from multiraft.cluster.model.table import GroupRow, Table
-from multiraft.groups.later import Later
-from multiraft.groups.members import Membership
-from multiraft.groups.meta import GroupMeta
+from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.types import KeyRange, Member, Role
 from tests.cluster.control.test_looks import GROUP, first_host
 

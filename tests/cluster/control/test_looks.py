@@ -20,7 +20,7 @@ from multiraft.cluster.model.table import GroupRow, HostState, Table
 from multiraft.cluster.planning.pace import APART_S, BESIDE_LEADERS, HEARD_S, LEAST
 from multiraft.cluster.planning.presence import Presence, Report
 from multiraft.cluster.planning.rounds import ON_LEAVING, WHY, Plan
-from multiraft.groups.later import Later
+from multiraft.engine.groups.later import Later
 from multiraft.types import KeyRange, Member, Role
 
 GROUP = 7

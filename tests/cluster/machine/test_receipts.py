@@ -11,7 +11,7 @@ from multiraft.cluster import ClusterConfig
 from multiraft.cluster.machine.machines import NOT_MINE, Guarded, pack
 from multiraft.cluster.model.allocation import Allocation
 from multiraft.cluster.model.table import GroupRow, Refusal, Table
-from multiraft.groups.members import Change, Membership
+from multiraft.engine.groups.members import Change, Membership
 from tests.cluster.tenant_fleet import Lists
 
 

@@ -8,8 +8,8 @@ import pytest
 from multiraft.cluster.machine.standing import is_outdated, stamp, stand
 from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.routing.router import Router
-from multiraft.groups.members import Membership
-from multiraft.groups.meta import GroupMeta
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.messages import HardState, Snapshot
 from multiraft.types import KeyRange, Member, Role
 

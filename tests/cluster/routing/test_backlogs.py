@@ -5,8 +5,8 @@ import pytest
 import trio
 
 from multiraft.cluster.routing.wire import owner_of
-from multiraft.groups.group import Group
-from multiraft.host import calls
+from multiraft.engine.groups.group import Group
+from multiraft.engine.host import calls
 from tests.cluster.tenant_fleet import start
 from tests.ranges.simulated_cluster import outcome_of, simulated
 

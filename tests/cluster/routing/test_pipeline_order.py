@@ -12,8 +12,8 @@ import pytest
 from multiraft.cluster.routing import batching
 from multiraft.cluster.routing.batching import Batcher, Order, Routed
 from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.engine.groups import admission
 from multiraft.errors import ProposalDropped
-from multiraft.groups import admission
 from tests.groups.passes import Passes
 
 LETTERS = [bytes([letter]) for letter in b"abcdefgh"]

@@ -10,8 +10,8 @@ import trio.testing
 
 from multiraft.cluster.machine.machines import NOT_MINE, guarded, pack
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS
+from multiraft.engine.groups.proposals import RUN_BYTES_MAX
 from multiraft.errors import GroupMerged, GroupNotFound, MultiraftError, OutcomeUnknown, SnapshotUnavailable
-from multiraft.groups.proposals import RUN_BYTES_MAX
 from multiraft.messages import MessageType
 from tests.host.machines import BlockingJournal, Journal
 from tests.ranges.simulated_cluster import outcome_of

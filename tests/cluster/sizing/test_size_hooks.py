@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from tests.cluster.test_any_key import clusters
 from tests.host.helpers import until
-from tests.test_testing_splits import Sharded
+from tests.testing.test_testing_splits import Sharded
 
 pytestmark = pytest.mark.slow
 

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 from trio.testing import wait_all_tasks_blocked
 
+from multiraft.engine.groups.budget import GROUP_LIMIT_REASON
+from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped
-from multiraft.groups.budget import GROUP_LIMIT_REASON
-from multiraft.groups.later import Later
 from multiraft.kv.redis.limits import CLIENT_REPLY_BYTES_HIGH, WINDOW_BYTES, Buffered
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session

@@ -52,7 +52,7 @@ class Coordination:
         self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: Limiter
     ) -> None:
         self._backend, self._sessions, self._arguments, self._scans = backend, sessions, arguments, scans
-        self._once, self.peeking = Once(backend), Peeking(backend.sender.host._scheduler.admission)
+        self._once, self.peeking = Once(backend), Peeking(backend.sender.host.upper.engine.admission)
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()
 
     def get_now(

@@ -10,8 +10,8 @@ from typing import Final
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.database_errors import WatchConflict
-from multiraft.groups.admission import STEPS_STRETCH, Admission
-from multiraft.groups.proposals import listens
+from multiraft.engine.groups.admission import STEPS_STRETCH, Admission
+from multiraft.engine.groups.proposals import listens
 from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.served.base import Sessions
 from multiraft.types import GroupId

@@ -12,9 +12,9 @@ import trio
 
 from multiraft.admin.memory import DECODED_FACTOR, MemoryBudget, Reservation
 from multiraft.cluster.routing.batching import Waiter
+from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.proposals import listens
 from multiraft.errors import ClusterMismatch, HostUnreachable, OutcomeUnknown, ProposalDropped
-from multiraft.groups.later import Later
-from multiraft.groups.proposals import listens
 from multiraft.ranges.backup.protocol import ReadCalls
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.reader import Feed

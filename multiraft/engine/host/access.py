@@ -1,0 +1,44 @@
+"""What the layers above a host may use of its scheduler and its calls."""
+
+from __future__ import annotations
+
+from multiraft.engine.groups.host_state import Replies
+from multiraft.engine.host.calls import Calls
+from multiraft.engine.host.handover import has_lagging_target, transfer_all
+from multiraft.engine.scheduler.scheduler import Scheduler
+
+
+class EngineAccess:
+    """The cluster and the client port share a host's overload control and its shutdown. Applications do not,
+    so these are no methods of `Host`, and the scheduler stays private. It is `Host.upper.engine`.
+
+    Attributes:
+        admission: Where their requests wait while the host is overloaded.
+    """
+
+    def __init__(self, scheduler: Scheduler, calls: Calls) -> None:
+        self._scheduler, self._calls = scheduler, calls
+        self.admission = scheduler.admission
+
+    def passes_are_late(self) -> bool:
+        """Whether the event loop is at its limit, however little CPU time it gets."""
+        return self._scheduler.slowness.is_late
+
+    def unsent_answer_bytes(self) -> int:
+        """The size of the answers to other hosts that wait for room on their links."""
+        return self._calls.late_bytes
+
+    def attach_replies(self, replies: Replies) -> None:
+        """Have `apply` wait while its results have no room in `replies`."""
+        self._scheduler.replies = replies
+
+    def count_leaders(self) -> int:
+        return len(self._scheduler.leading)
+
+    def has_lagging_successors(self) -> bool:
+        """Whether a group that is led here has a preferred next leader that is still catching up."""
+        return any(map(has_lagging_target, self._scheduler.leading))
+
+    async def transfer_leaders(self) -> None:
+        """Hand over all groups that another host can lead."""
+        await transfer_all(self._scheduler, self._calls.farewell)

@@ -1,0 +1,276 @@
+"""Groups that are recovered by force: alone from this host's log, or from a snapshot file.
+
+Both begin a new generation of their group. Members of another one are not heard, whatever they
+know or promised: see docs/invariants.md for why, and for what a power cut leaves at each step.
+
+`force`: the group stops here; what it has under way in the workers and in the log comes to its
+end; its machine is brought up anew, as after a restart; then one batch of the log makes it so.
+`restore`: the snapshot's file is written as one of the new group; then one batch makes the group;
+then its machine is restored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+import attrs
+
+from multiraft.engine.environment import Environment
+from multiraft.engine.groups.contract import inner, restore
+from multiraft.engine.groups.forced import Forced
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.guard import PromiseBroken, failure_in, shown
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.proposals import Waiter
+from multiraft.engine.host.registry import Registry, check_is_new
+from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.engine.snapshots.standing import Standing, standing_of
+from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
+from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
+from multiraft.messages import EntryKind, HardState, Run
+from multiraft.protocols import FIRST_ENTRY_PROTOCOL
+from multiraft.types import GroupId, MemberId
+
+NO_SEQUENCE: Final = (1 << 40) - 1
+"""No proposal has this number, so none takes that entry's result."""
+
+
+class Recovery:
+    """Forces groups to go on alone, and makes groups from files."""
+
+    def __init__(self, scheduler: Scheduler, environment: Environment, registry: Registry) -> None:
+        self.scheduler = scheduler
+        self.env = environment
+        self.groups = scheduler.groups
+        self.registry = registry
+        self.access = scheduler.machine_access
+
+    def force(self, group: Group, member: MemberId, generation: int, waiter: Waiter) -> None:
+        """Have `member`, here, go on alone at `generation`; `waiter` gets the new `Group`.
+
+        Until then no group of that id is here. If its state cannot be brought back, the group as it
+        was comes back, stopped, and nothing was written.
+
+        Raises:
+            GroupNotFound: It is not here any more.
+        """
+        group_id = group.id
+        if self.groups.get(group_id) is not group:
+            raise GroupNotFound(group_id)
+        stopped = GroupFailed(f"group {group_id} was stopped here by force_new_group")
+        self.scheduler.drop_group(group, stopped)
+        self.registry.reserve({group_id: (generation, group.generation, *group.meta.former)}, waiter)
+        _Forcing(self, group, member, generation, waiter).begin()
+
+    def restore(
+        self,
+        group_id: GroupId,
+        meta: GroupMeta,
+        write: Callable[[], SnapshotFile],
+        waiter: Waiter,
+    ) -> None:
+        """Make a group from a snapshot; `waiter` gets the `Group`.
+
+        `write` verifies the snapshot and writes the file of the new group, in a worker.
+
+        Raises:
+            GroupExists: It is here already.
+            StateMachineFailed: The factory raised, or its machine has state of such a group.
+        """
+        self.registry.reserve({group_id: [meta.generation]}, waiter)
+        restoring = _Restoring(self, self.scheduler, group_id, meta, write, waiter)
+        self.registry.make_machines([group_id], waiter, restoring.have_machine)
+
+    def first_entries(self, machine: StateMachine, member: MemberId, index: int, term: int) -> list[Run]:
+        """What a machine wants to apply before it serves anything in its new generation."""
+        payload = machine._recovery_entry(self.scheduler.clocks.now_ms())
+        peers = self.scheduler._sender.peers.values()
+        if payload is None or any(0 < peer.protocol < FIRST_ENTRY_PROTOCOL for peer in peers):
+            return []
+        return [Run.of([payload], first=index, term=term, origin=member, sequence=NO_SEQUENCE)]
+
+    def restore_machine(
+        self,
+        log: GroupLog,
+        machine: StateMachine,
+        standing: Standing,
+        done: Callable[[], None],
+        failed: Callable[[MultiraftError], None],
+    ) -> None:
+        """Restore a machine in a worker: a large state must not hold up the other groups."""
+        file = standing.file
+        assert file is not None
+
+        def restored(_: None, error: BaseException | None) -> None:
+            if error is None:
+                done()
+            elif isinstance(error, MultiraftError):
+                failed(error)
+            else:
+                failed(failure_in(log.group, "restore", error))
+
+        def job() -> None:
+            self.scheduler.guard.watch(log.group, "restore", restore, machine, self.env.snapshots.read(file))
+
+        self.access.run_apart(log.group, machine, job, restored)
+
+
+class _Forcing:
+    """One group on its way to going on alone: a method for each step, in order."""
+
+    def __init__(
+        self, recovery: Recovery, group: Group, member: MemberId, generation: int, waiter: Waiter
+    ) -> None:
+        self._recovery = recovery
+        self._scheduler = recovery.scheduler
+        self._store = recovery.env.store
+        self._group = group
+        self._id = group.id
+        self._member = member
+        self._generation = generation
+        self._waiter = waiter
+        self._files: list[SnapshotFile] = []
+
+    def begin(self) -> None:
+        """Wait for what the worker has of the group."""
+        if self._scheduler.pool.takes(self._group.machine):
+            self._scheduler.pool.submit([self._group.machine], lambda: None, self._idle)
+        else:
+            self._scheduler.apply_executor.submit(lambda: None, self._idle)
+
+    def _idle(self, _: None, __: BaseException | None) -> None:
+        # The worker has no job of this group any more, and cannot get another.
+        files = partial(self._recovery.env.snapshots.files, self._id)
+        self._recovery.access.background.at_files(self._group.machine, files, self._listed)
+
+    def _listed(self, files: list[SnapshotFile] | None, error: BaseException | None) -> None:
+        if files is None:
+            self._failed(StorageFailed(f"reading the snapshots of group {self._id} failed: {error}"))
+            return
+        self._files = files
+        # An empty batch: it is done when everything that was submitted before it is on disk.
+        self._scheduler.submit(self._store.batch(), self._settled)
+
+    def _settled(self) -> None:
+        """Nobody writes the log any more. Make a new machine while no batch is open."""
+        self._recovery.access.when_idle(self._bring_up)
+
+    def _bring_up(self, spoiled: StateMachine | None = None) -> None:
+        """A machine of its own, brought up to the newest snapshot. `spoiled` failed at a newer one."""
+        log = self._store.groups()[self._id]
+        try:
+            machine = self._new_machine()
+            check_is_new(self._id, machine, spoiled)
+            standing = standing_of(log, self._files, machine)
+        except MultiraftError as error:
+            self._failed(error)
+            return
+        except PromiseBroken as error:
+            self._failed(failure_in(self._id, "applied_index", error))
+            return
+        write = partial(self._write, log, machine, standing)
+        if standing.restore:
+            failed = partial(self._not_restored, log, machine, standing.file)
+            self._recovery.restore_machine(log, machine, standing, write, failed)
+        else:
+            write()
+
+    def _not_restored(
+        self, log: GroupLog, machine: StateMachine, file: SnapshotFile | None, error: MultiraftError
+    ) -> None:
+        if file is None or not self._recovery.registry.skips(log, file, machine, error):
+            self._failed(error)
+            return
+        self._files.remove(file)
+        access = self._recovery.access
+        access.close(self._id, machine, partial(access.when_idle, partial(self._bring_up, machine)))
+
+    def _new_machine(self) -> StateMachine:
+        try:
+            return self._recovery.registry.machine(self._id)
+        except Exception as error:
+            raise StateMachineFailed(f"the machine factory failed: {shown(error)}") from error
+
+    def _write(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
+        """All of it in one batch, so that a power cut leaves the old generation or the new one."""
+        forced = Forced(self._member, self._recovery.env.hello.address)
+        last, state = log.last_index(), log.hard_state
+        meta = GroupMeta.decode(log.meta).forced(self._member, self._generation, last)
+        # The term is new, as after an election: higher than any that this member voted in or has entries of.
+        term = max(state.term, log.term(last)) + 1
+        payload = forced.conf_change().encode()
+        run = Run.of([payload], EntryKind.CONF_CHANGE_V2, first=last + 1, term=term)
+        batch = self._store.batch()
+        batch.meta(self._id, meta.encode())
+        runs = [run, *self._recovery.first_entries(machine, self._member, last + 2, term)]
+        batch.append(self._id, runs)
+        # Everything in the log is committed: no other member is left that would have to agree.
+        batch.hard_state(self._id, HardState(term, self._member, runs[-1].last))
+        self._scheduler.submit(batch, partial(self._done, log, machine, standing))
+
+    def _done(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
+        if inner(machine) is not inner(self._group.machine):
+            self._recovery.access.close(self._id, self._group.machine)
+        registry = self._recovery.registry
+        registry.release(self._id)
+        self._scheduler.pending_calls.resolve(self._waiter, registry.bring_back(log, machine, standing))
+
+    def _failed(self, error: MultiraftError) -> None:
+        """Nothing was written: the group comes back as it was, stopped."""
+        self._recovery.groups[self._id] = self._group
+        self._scheduler.stopped(self._group)
+        self._recovery.registry.give_up([self._id], self._waiter, error)
+
+
+@attrs.define(eq=False)
+class _Restoring:
+    """One group that is being made from a snapshot: a method for each step, in order."""
+
+    _recovery: Recovery
+    _scheduler: Scheduler
+    _id: GroupId
+    _meta: GroupMeta
+    _write: Callable[[], SnapshotFile]
+    _waiter: Waiter
+
+    def have_machine(self, blank: Mapping[GroupId, StateMachine]) -> None:
+        written = partial(self._written, blank[self._id])
+        self._recovery.access.background.long.submit(self._write, written)
+
+    def _written(self, machine: StateMachine, file: SnapshotFile | None, error: BaseException | None) -> None:
+        if file is None:
+            self._recovery.registry.give_up([self._id], self._waiter, _as_ours(self._id, error))
+            return
+        batch = self._recovery.env.store.batch()
+        point = file.snapshot
+        batch.create(self._id, self._meta.encode(), HardState(point.term, commit=point.index), point)
+        if runs := self._recovery.first_entries(machine, self._meta.member_id, point.index + 1, point.term):
+            batch.append(self._id, runs)
+        self._scheduler.submit(batch, partial(self._created, machine, file))
+
+    def _created(self, machine: StateMachine, file: SnapshotFile) -> None:
+        log = self._recovery.env.store.groups()[self._id]
+        standing = Standing(file, file.snapshot.index, restore=True)
+        restored = partial(self._restored, log, machine, standing)
+        self._recovery.restore_machine(log, machine, standing, restored, restored)
+
+    def _restored(
+        self, log: GroupLog, machine: StateMachine, standing: Standing, error: MultiraftError | None = None
+    ) -> None:
+        """The group is here. With an error its machine has no state, and it is stopped."""
+        self._recovery.registry.release(self._id)
+        group = self._recovery.registry.bring_back(log, machine, standing)
+        if error is None:
+            self._scheduler.pending_calls.resolve(self._waiter, group)
+        else:
+            if group.failed is None:
+                group.stop(error)
+            self._scheduler.pending_calls.fail(self._waiter, error)
+
+
+def _as_ours(group_id: GroupId, error: BaseException | None) -> MultiraftError:
+    if isinstance(error, MultiraftError):
+        return error
+    return StorageFailed(f"writing the snapshot of group {group_id} failed: {error!r}")

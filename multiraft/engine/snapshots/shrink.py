@@ -1,0 +1,154 @@
+"""Carries out the log's budget (budget.py): visits the groups in turn, and says which ones hold the log."""
+
+from __future__ import annotations
+
+from collections import deque
+from heapq import nlargest
+from itertools import islice
+from typing import Final
+
+from multiraft.counts import count
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.host_state import HostState
+from multiraft.engine.snapshots import budget
+from multiraft.engine.snapshots.budget import GroupLogFacts, Pace, Step, decide
+from multiraft.engine.snapshots.take import Snapshots, has_own_interval, held, own_tail
+from multiraft.interfaces import LogStore
+from multiraft.types import GroupId
+
+NAMED_MAX: Final = 3
+
+
+class LogShrinker:
+    """Keeps the memory, disk space and restart time of a host independent of its age."""
+
+    def __init__(self, host: HostState, store: LogStore, snapshots: Snapshots) -> None:
+        self._host = host
+        self._store = store
+        self._snapshots = snapshots
+        self.pace = Pace(host.config.election_ticks)
+        self._round: deque[GroupId] = deque()
+        """The groups that this round has yet to visit."""
+        self._holders: dict[GroupId, tuple[int, str]] = {}
+        """Groups that kept old entries at their last visit: the weight of their logs, and the reason."""
+        self._usage = store.usage()
+        self._shares: dict[Group, float] = {}
+        """Snapshots under way, and their shares of the window (`budget.Costs`)."""
+        self._room = 1.0
+        """What those leave of it."""
+
+    def tick(self) -> None:
+        host, snapshots, usage = self._host, self._snapshots, self._store.usage()
+        limit, groups = 0 if host.disk_full else usage.budget, len(host.groups)
+        self._usage = usage
+        due = self.pace.due(weight=usage.weight, written=usage.written, budget=limit, groups=groups)
+        self._shares = {each: share for each, share in self._shares.items() if each in snapshots.for_budget}
+        if not due:
+            return
+        self._room = 1 - sum(self._shares.values())
+        snapshots.logged_bytes_max = budget.logged_bytes_max(usage.budget, groups)
+        snapshots.costs.hurries = usage.weight > usage.budget
+        horizon = self._store.place_before(int(budget.KEPT_PART * limit))
+        visits, fruitful = 0, False
+        while visits < due and not self._waits_for_snapshots():
+            if not self._round:
+                self._round.extend(host.groups)
+                self._holders = {id_: each for id_, each in self._holders.items() if id_ in host.groups}
+            if (group := host.groups.get(self._round.popleft())) is not None:
+                fruitful |= self.visit(group, horizon)
+            visits += 1
+        self.pace.visited(count=visits, fruitful=fruitful, horizon=horizon, groups=groups)
+        if visits < due and snapshots.costs.hurries:
+            self._name_next(horizon)
+
+    def _name_next(self, horizon: int) -> None:
+        """The round waits for snapshots. The groups that come next have had their old entries longest."""
+        for id_ in islice(self._round or self._host.groups, budget.VISITS_MAX):
+            group = self._host.groups.get(id_)
+            if id_ not in self._holders and group is not None and group.log.last_before(horizon):
+                self._holders[id_] = group.log.weight_after(0), budget.BEHIND
+
+    def _waits_for_snapshots(self) -> bool:
+        """Not for stuck ones: the round goes on, so that the collector does."""
+        stuck_at = self._snapshots.moved_at + budget.REST_TIMEOUTS * self._host.config.election_ticks
+        return self._room <= 0 and self._host.ticks < stuck_at
+
+    def visit(self, group: Group, horizon: int) -> bool:
+        """Have the group give up its entries before that place in the log. Returns whether it does."""
+        host, snapshots = self._host, self._snapshots
+        self._holders.pop(group.id, None)
+        if not (old := group.log.last_before(horizon)):
+            return False
+        reason: str | None
+        if group.failed is not None:
+            reason, acts = budget.STOPPED, False
+        elif snapshots.is_busy(group):
+            reason, acts = budget.BUSY, False
+        else:
+            facts = self._facts(group, old)
+            decision = decide(facts, host.disk_free_bytes if host.disk_full else None)
+            reason, acts = decision.reason, decision.step is Step.SNAPSHOT
+            if acts:
+                grown = 0 if group.machine.snapshot_on_demand else group.bytes_since_snapshot
+                self._shares[group] = snapshots.costs.share(facts.state_bytes + grown)
+                self._room -= self._shares[group]
+                snapshots.shrink(group, decision.index)
+            elif decision.step is Step.CUT:
+                acts = snapshots.trim(group, decision.index)
+        if reason is not None:
+            self._holders[group.id] = group.log.weight_after(0), reason
+        return acts
+
+    def _facts(self, group: Group, old: int) -> GroupLogFacts:
+        is_full, durable = self._host.disk_full is not None, group.machine.snapshot_on_demand
+        base, tail = group.raft.first_index - 1, 0 if is_full else own_tail(group) or 0
+        # Only a sync says where a durable machine stands on disk, and so how much of its tail may go.
+        is_unsynced = durable and group.applied > group.snapshot_index
+        obstacle = None
+        if not self._snapshots.is_able(group):
+            obstacle = budget.NO_SNAPSHOTS
+        elif has_own_interval(group) and not is_full:
+            obstacle = budget.OWN_INTERVAL
+        elif self._room <= 0 or self._snapshots.is_held(group):
+            obstacle = budget.BUSY
+        file = group.snapshot_file
+        state_bytes = group.log.state_bytes if file is None else file.file_bytes
+        return GroupLogFacts(
+            base=base,
+            old=old,
+            applied=group.applied,
+            covered=base if is_unsynced else group.snapshot_index - tail,
+            own_tail=tail,
+            member_needs=self._member_needs(group, old, state_bytes),
+            reader_needs=old if is_full or group.tail is None else group.tail.read_after(default=old),
+            weight=group.log.weight_after(base if durable else group.snapshot_index),
+            state_bytes=0 if durable else state_bytes,
+            obstacle=obstacle,
+        )
+
+    def _member_needs(self, group: Group, old: int, state_bytes: int) -> int:
+        needed, usage = min(held(group, group.applied, for_budget=True), default=old), self._usage
+        if needed < old and budget.waits_for_member(
+            lacks=group.log.weight_after(needed),
+            state_bytes=state_bytes,
+            weight=usage.weight,
+            budget=usage.budget,
+        ):
+            return needed
+        return old
+
+    def holding(self) -> tuple[GroupId, ...]:
+        """The groups that keep the log above its budget, the heaviest few."""
+        if self._usage.weight <= self._usage.budget:
+            return ()
+        return tuple(nlargest(NAMED_MAX, self._holders, key=self._holders.__getitem__))
+
+    def warnings(self) -> list[str]:
+        named = [f"group {id_}, because {self._holders[id_][1]}" for id_ in self.holding()]
+        if not named:
+            return []
+        groups = count(len(self._holders), "group")
+        return [
+            f"the log of {self._host.config.data_dir} is over its budget (max_log_bytes), with old entries "
+            f"of at least {groups}. The largest: {'; '.join(named)}"
+        ]

@@ -1,0 +1,117 @@
+"""Which snapshot a group starts from, given its log, its files and what its machine has on disk."""
+
+from __future__ import annotations
+
+import attrs
+
+from multiraft.engine.groups.contract import applied_of
+from multiraft.engine.groups.halves import HALF_INDEX
+from multiraft.engine.groups.members import Change
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.errors import MemberForgotten, SnapshotInvalid, StorageFailed
+from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
+from multiraft.types import Index
+
+INITIAL_INDEX = 1
+"""Where a new group's log starts. The empty state there needs no file."""
+
+CHECKED_BYTES = 64 * 1024
+"""Entries read at a time where a log is looked through."""
+
+
+def usable_file(log: GroupLog, files: list[SnapshotFile]) -> SnapshotFile | None:
+    """The newest file that fits the log, so that its state may be restored and the log followed.
+
+    A file counts only where the log still has its very entry (same index, same term): then the
+    logs agree up to there (thesis §3.5). A received file whose installation was never recorded
+    may lie beyond the log or beside it; it is not used. That index and term name one entry is
+    so within a generation; a file of an earlier one counts up to where that ended.
+    """
+    meta = GroupMeta.decode(log.meta) if files else None
+    for file in files:
+        index, term = file.snapshot.index, file.snapshot.term
+        assert meta is not None
+        if (
+            log.snapshot_point.index <= index <= log.last_index()
+            and log.term(index) == term
+            and meta.counts(file.generation, index)
+        ):
+            return file
+    return None
+
+
+@attrs.frozen
+class Standing:
+    """How a machine is brought up to its group's log."""
+
+    file: SnapshotFile | None
+    """The newest one that may be sent."""
+    index: Index
+    """Where the machine stands then."""
+    restore: bool
+    """Whether it has to be restored from the file."""
+
+
+def _check_reached(log: GroupLog, files: list[SnapshotFile]) -> None:
+    """A state that was captured here had its log on this disk, committed: that never gets shorter.
+
+    Raises: MemberForgotten.
+    """
+    last = log.last_index()
+    for file in files:
+        if not file.received and file.snapshot.index > last:
+            if not GroupMeta.decode(log.meta).counts(file.generation, file.snapshot.index):
+                continue
+            raise MemberForgotten(
+                f"group {log.group}: {file.path} was taken here at index {file.snapshot.index}, and the log "
+                f"ends at {last}: it lost entries, as when an older copy is put back. Bring back the log "
+                "that belongs to it; or remove the group here, and this member from it, and join again"
+            )
+
+
+def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine) -> Standing:
+    """How to bring `machine` up to its group's snapshot.
+
+    Raises:
+        MemberForgotten: The log ends before a snapshot that was taken here.
+        SnapshotInvalid: The file that the log needs is missing or damaged.
+        StorageFailed: The machine is ahead of the log, so the log has lost entries.
+    """
+    _check_reached(log, files)
+    file = usable_file(log, files) or log.state_file()
+    applied = applied_of(machine)
+    if applied == HALF_INDEX and log.snapshot_point.term == 1:  # where it began: no leader has that term
+        applied = max(applied, log.snapshot_point.index)
+    if applied > log.last_index():
+        raise StorageFailed(
+            f"group {log.group}: the state machine has applied up to {applied}, but the log ends at "
+            f"{log.last_index()}: the log lost entries, or that state is not this log's. Give the host back "
+            "the log that belongs to it; or remove the group here, and this member from it, and join again"
+        )
+
+    def lacks(index: Index) -> bool:
+        return applied < index and not (machine.snapshot_on_demand and lacks_nothing(log, applied, index))
+
+    if file is not None and lacks(file.snapshot.index):
+        return Standing(file, file.snapshot.index, restore=True)
+    point = log.snapshot_point.index
+    if point > INITIAL_INDEX and lacks(point):
+        raise SnapshotInvalid(
+            f"group {log.group}: the log needs an intact snapshot file at index {point} or above, and none "
+            "is left. Restore the `snapshots` directory, or a durable state machine's own files. If other "
+            "hosts have the group, you can instead remove it here, and this member from it, and join again"
+        )
+    return Standing(file, max(applied, point), restore=False)
+
+
+def lacks_nothing(log: GroupLog, applied: Index, point: Index) -> bool:
+    """Whether the log itself shows that a durable machine at `applied` had all there was up to `point`."""
+    at = max(applied, INITIAL_INDEX)
+    if at < log.first_index() - 1:
+        return False
+    while at < point:
+        runs = log.runs(at + 1, point, CHECKED_BYTES)
+        if any(run.origin and (not run.kind or Change.place_in(run.payloads[0])) for run in runs):
+            return False
+        at = runs[-1].last
+    return True

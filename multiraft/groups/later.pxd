@@ -1,5 +1,0 @@
-from multiraft.groups.parked cimport ParkedTask
-
-cdef class Later:
-    cdef public bint _known
-    cdef public object _value, _error, _waiter

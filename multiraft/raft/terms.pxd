@@ -1,6 +1,0 @@
-from multiraft.messages cimport Message
-from multiraft.raft.election cimport in_lease, learn_commit, log_vote
-from multiraft.raft.state cimport State
-
-cpdef settle_term(State state, Message message)
-cpdef _meet_higher_term(State state, Message message)

@@ -1,9 +1,0 @@
-import cython
-
-from multiraft.groups.host_state cimport HostState
-from multiraft.groups.replica cimport Replica
-from multiraft.messages cimport Run, run_of
-from multiraft.raft.core cimport Raft
-
-@cython.locals(raft=Raft, host=HostState, logged=Run)
-cpdef Run evaluated(Replica group, Run run)
