@@ -10,16 +10,7 @@ PROTOCOL_OLDEST: Final = 1
 PROTOCOL_NEWEST: Final = 13
 """The versions that this release speaks."""
 
-SPLITS_PROTOCOL: Final = 2
-MERGES_PROTOCOL: Final = 3
-FORGETS_PROTOCOL: Final = 4  # member lists that forget removed members
-SMALL_SNAPSHOTS_PROTOCOL: Final = 4
-FOUND_PROTOCOL: Final = 5  # the legacy store's `FOUND` entry
-CLEAR_PROTOCOL: Final = 6  # its `CLEAR` entry
-MOVES_PROTOCOL: Final = 6  # the directory's `MOVE` command
-CALLS_PROTOCOL: Final = 6  # `Report.calls` and the fields after it
-KEYS_PROTOCOL: Final = 7  # assigning a key range to an existing group
-SHARES_PROTOCOL: Final = 7  # the settings `split_share` and `split_load_share`
+# Every release with a compatible hello speaks version 7 or later, so what came before needs no check.
 CLOCKS_PROTOCOL: Final = 8
 DATABASE_PROTOCOL: Final = 8  # database entries of format 2
 IDEMPOTENCY_PROTOCOL: Final = 8  # the setting `idempotency_s`

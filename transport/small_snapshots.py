@@ -18,7 +18,6 @@ from multiraft.errors import MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, Question
-from multiraft.protocols import SMALL_SNAPSHOTS_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.frames import WireError, loads
 from multiraft.transport.handshake import offer_row, read_offer
@@ -67,10 +66,7 @@ class SmallSnapshots:
         self, address: str, offer: SnapshotOffer, chunks: Callable[[int], Iterator[bytes]]
     ) -> bool:
         """Whether the file is on the other host's disk now. False: it may be, but nobody said so."""
-        if (
-            offer.file_bytes > FRAME_BYTES
-            or self._lanes.version(address, Lane.BULK) < SMALL_SNAPSHOTS_PROTOCOL
-        ):
+        if offer.file_bytes > FRAME_BYTES or not self._lanes.version(address, Lane.BULK):
             return False
         try:
             data = await run_in_thread(lambda: b"".join(chunks(0)))

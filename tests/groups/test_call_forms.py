@@ -14,7 +14,7 @@ from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.engine.groups.unions import Freeze, Thaw, Unite
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.messages import MessageType, Run
-from multiraft.protocols import KEYS_PROTOCOL
+from multiraft.protocols import PROTOCOL_NEWEST
 from tests.host.test_forced_merges import TERM, hear
 from tests.host.test_recovery import changed, data_of
 from tests.membership.test_merges import Uniting
@@ -109,7 +109,7 @@ def bench(machine=Machine, *, measured=True, **settings):
         host.scheduler.read_probe.free = host.scheduler.write_probe.free = 0
     group = host.create(7, hosts=3)
     for peer in group.routes.values():
-        peer.protocol = KEYS_PROTOCOL
+        peer.protocol = PROTOCOL_NEWEST
     return host, group
 
 

@@ -19,10 +19,9 @@ from multiraft.cluster.control.reconciler import Reconciler
 from multiraft.cluster.machine.machines import DIRECTORY, Directory
 from multiraft.engine.groups.host_state import as_keeper
 from multiraft.engine.groups.later import Later
-from multiraft.kv.config import RedisPort, members_of
+from multiraft.kv.config import members_of
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv
-from multiraft.protocols import CLEAR_PROTOCOL, FOUND_PROTOCOL
 from multiraft.ranges import StoreState
 from tests.cluster.test_any_key import until
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
@@ -120,61 +119,6 @@ async def test_an_old_state_that_others_carry_by_now_stays_outside(
             directory = served.host.group(DIRECTORY).machine
             assert isinstance(directory, Directory)
             assert directory.table.places().keys() == {first, second}
-
-
-@pytest.mark.slow
-async def test_no_entry_comes_to_a_host_that_does_not_know_it(tmp_path: Path, monkeypatch) -> None:
-    """Who founds the directory, and that keys are cleared. Hosts of an earlier version would stop at that."""
-    # A periodic look before `_speak` would find both hosts current, and that is never taken back.
-    monkeypatch.setattr("multiraft.ranges.requests.peers.REFRESH_S", 600)
-    addresses = free_addresses(3)
-    members = members_of(addresses[:2])
-    settings = [config(tmp_path / str(place), listen=each) for place, each in enumerate(addresses)]
-    with trio.fail_after(60):
-        async with (
-            open_kv(settings[0], members=members, redis=RedisPort(address="127.0.0.1:0")) as one,
-            open_kv(settings[1], members=members) as two,
-            trio.open_nursery() as nursery,
-        ):
-            for served in (one, two):
-                await (await served.host.wait_group(FIRST_GROUP)).wait_leader()
-                await served.host.group(FIRST_GROUP).read_barrier()
-            _speak(FOUND_PROTOCOL - 1, one, two)
-            joined = trio.Event()
-
-            async def join() -> None:
-                async with open_kv(settings[2], join=addresses[:1]):
-                    joined.set()
-                    await trio.sleep_forever()
-
-            nursery.start_soon(join)
-            with trio.move_on_after(3):
-                await joined.wait()
-            assert not joined.is_set()
-            assert DIRECTORY not in one.host.groups
-            assert "runs an earlier version" in await _flush(one)
-            assert all(served.host.group(FIRST_GROUP).failed is None for served in (one, two))
-            _speak(FOUND_PROTOCOL, one, two)
-            await joined.wait()
-            _speak(CLEAR_PROTOCOL - 1, one, two)
-            assert "runs an earlier version" in await _flush(one)
-            _speak(CLEAR_PROTOCOL, one, two)
-            assert await _flush(one) == "+OK\r\n"
-            nursery.cancel_scope.cancel()
-
-
-async def _flush(served: Served) -> str:
-    assert served.redis is not None
-    async with await trio.open_tcp_stream("127.0.0.1", int(served.redis.rpartition(":")[2])) as client:
-        await client.send_all(b"FLUSHDB\r\n")
-        return (await client.receive_some()).decode()
-
-
-def _speak(protocol: int, *hosts: Served) -> None:
-    """As if the other host's hello had named this version."""
-    for served in hosts:
-        for peer in served.host.group(FIRST_GROUP).routes.values():
-            peer.protocol = protocol
 
 
 async def move_first_group(by: Served, to: str, *leaves: Served) -> None:

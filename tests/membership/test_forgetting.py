@@ -11,7 +11,6 @@ from multiraft import Host, MembershipRejected, Role
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.groups.waiters import TaskWaiter
 from multiraft.engine.host.halves import may_come_back
-from multiraft.protocols import FORGETS_PROTOCOL
 from multiraft.types import Member
 from tests.api.programs import Accounts, change
 from tests.host.helpers import cluster, until
@@ -55,19 +54,6 @@ async def test_a_copy_that_never_got_to_join_takes_another_id(tmp_path: Path) ->
                 await third.join_group(7, first.address)
             assert 7 not in third.groups
             assert (await third.join_group(7, first.address)).member_id > 5
-
-
-async def test_nobody_is_forgotten_while_a_host_runs_an_earlier_version(tmp_path: Path) -> None:
-    """It would stop its group at such an entry, as it does not know what it says."""
-    async with cluster(tmp_path, 3) as (first, second, third):
-        group = await first.create_group(7)
-        with trio.fail_after(10):
-            await third.join_group(7, first.address, role=Role.LEARNER)
-        (peer,) = group.routes.values()
-        peer.protocol = FORGETS_PROTOCOL - 1
-        await come_and_go(second, first, 3)
-        assert len(group.members) == 5
-        await until(lambda: third.group(7).members == group.members)
 
 
 async def test_copies_that_joined_leave_no_trace_and_halves_do_while_a_restart_may_make_them(

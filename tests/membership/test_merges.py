@@ -56,15 +56,6 @@ def test_a_group_is_frozen_for_a_neighbour_on_hosts_that_answer() -> None:
     assert refusal(answering=False) == "member 3 of group 8 does not answer: a merge needs all replicas"
 
 
-def test_hosts_of_an_earlier_version_prevent_merges() -> None:
-    """They would pass the entry over, and go on with a state that nobody else has."""
-
-    def earlier(_: Group, right: Group) -> None:
-        right.routes[2].protocol = 2
-
-    assert refusal(earlier) == "the host at h2:1 runs a version that does not know merges"
-
-
 @pytest.mark.parametrize(
     ("version", "reason"), [(5, LEFT_IS_BEHIND), (-1, "the members of group 7 were changed meanwhile")]
 )

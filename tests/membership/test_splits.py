@@ -16,7 +16,7 @@ from multiraft.engine.membership.splits import Splits
 from multiraft.engine.raft.progress import SNAPSHOT
 from multiraft.errors import MembershipRejected
 from multiraft.interfaces import StateMachine
-from multiraft.protocols import KEYS_PROTOCOL
+from multiraft.protocols import PROTOCOL_NEWEST
 from multiraft.types import Entry, KeyRange
 from tests.host.machines import Journal
 from tests.scheduler.bench_host import BenchHost
@@ -68,22 +68,13 @@ def four_young() -> tuple[BenchHost, Group]:
     return host, group
 
 
-def test_hosts_of_an_earlier_version_prevent_splits() -> None:
-    host, group = led()
-    group.routes[3].protocol = 1
-    assert refusal(host, group, 8) == "the host at h3:1 runs a version that does not know splits"
-    group.routes[3].protocol = 2
-    assert refusal(host, group, 8) is None
-
-
 def test_a_group_gets_its_keys_once_and_only_when_all_hosts_are_known_to_understand() -> None:
     host, group = led()
     change = Change(keys=KeyRange(b"a", b"m"))
-    group.routes[2].protocol = KEYS_PROTOCOL
-    for protocol, why in ((0, "has not said yet"), (KEYS_PROTOCOL - 1, "runs a version")):
-        group.routes[3].protocol = protocol
-        assert f"the host at h3:1 {why}" in str(host.change(group, change).error)
-    group.routes[3].protocol = KEYS_PROTOCOL
+    group.routes[2].protocol = PROTOCOL_NEWEST
+    group.routes[3].protocol = 0
+    assert "the host at h3:1 has not said yet" in str(host.change(group, change).error)
+    group.routes[3].protocol = PROTOCOL_NEWEST
     assert host.change(group, change).error is None
     host.acknowledge(group, 2)
     assert group.machine.key_range == group.membership.key_range == change.keys
@@ -140,7 +131,6 @@ def overlooked(words: str) -> AbstractContextManager[None]:
 
 
 PLANTED: dict[Callable[[], None], Callable[[], AbstractContextManager[None]]] = {
-    test_hosts_of_an_earlier_version_prevent_splits: lambda: replaced(splits, "SPLITS_PROTOCOL", 1),
     test_a_member_that_needs_a_snapshot_prevents_splits_while_it_answers: lambda: overlooked("a snapshot"),
     test_a_group_divides_again_when_its_last_half_has_committed: lambda: overlooked(NOT_AT_WORK),
     test_a_host_leads_four_halves_at_most_that_others_lack: lambda: replaced(splits, "YOUNG_MAX", 5),

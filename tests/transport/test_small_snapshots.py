@@ -12,7 +12,6 @@ import trio
 
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Hello
-from multiraft.protocols import PROTOCOL_NEWEST, SMALL_SNAPSHOTS_PROTOCOL
 from multiraft.transport import small_snapshots
 from multiraft.transport.http import HttpTransport
 from multiraft.transport.small_snapshots import FRAME_BYTES
@@ -21,12 +20,10 @@ from tests.transport.test_snapshots import Source, Store, digest_of, some_bytes
 
 
 @asynccontextmanager
-async def two_hosts(
-    store: Store, newest: int = PROTOCOL_NEWEST
-) -> AsyncIterator[tuple[HttpTransport, HttpTransport]]:
-    """With the sender's lane open, and not the other one. `newest`: the version that the receiver speaks."""
-    recorder, receiver = Recorder(), attrs.evolve(hello(2), newest=newest)
-    async with serve(hello(1), recorder) as one, serve(receiver, store) as two:
+async def two_hosts(store: Store) -> AsyncIterator[tuple[HttpTransport, HttpTransport]]:
+    """With the sender's lane open, and not the other one."""
+    recorder = Recorder()
+    async with serve(hello(1), recorder) as one, serve(hello(2), store) as two:
         await open_lane(one, recorder, two.address, BULK)
         yield one, two
 
@@ -68,15 +65,6 @@ async def test_a_larger_one_has_a_transfer_of_its_own() -> None:
         source.send(one, two.address)
         assert await source.done() is None
         assert seen > [before]
-
-
-async def test_an_older_host_gets_a_transfer_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(small_snapshots, "ANSWER_S", 120)
-    store, source = Store(), Source(some_bytes(4096))
-    async with two_hosts(store, newest=SMALL_SNAPSHOTS_PROTOCOL - 1) as (one, two):
-        source.send(one, two.address)
-        with trio.fail_after(small_snapshots.ANSWER_S / 2):
-            assert await source.done() is None
 
 
 async def test_what_is_refused_is_offered_once_more_to_hear_why() -> None:

@@ -20,7 +20,6 @@ from multiraft.cluster.routing.router import Router
 from multiraft.engine.host.host import Host
 from multiraft.errors import HostClosed, MembershipRejected, MultiraftError
 from multiraft.logs import get_logger
-from multiraft.protocols import MOVES_PROTOCOL
 
 MOVED: Final = "cluster-moved"
 KNOWN: Final = "cluster-known"
@@ -49,11 +48,7 @@ def answer_hosts(router: Router) -> None:
 
 
 async def put_host(router: Router, id_: int, address: str, *site: object) -> object:
-    """Put into the table where a host is. Returns its number. Raises: As `propose`.
-
-    Hosts that know no `MOVE` drop the one that was there. All have to make the same of an entry, so as long
-    as there is one of them, the others do that, too.
-    """
+    """Put into the table where a host is. Returns its number. Raises: As `propose`."""
     directory = router.host.group(DIRECTORY)
     seen = {each.id for each in router.table.hosts.values() if each.address == address}
     await directory.read_barrier()  # just after a start the table here may be one from before this host came
@@ -69,10 +64,7 @@ async def put_host(router: Router, id_: int, address: str, *site: object) -> obj
     if not is_known and any(each.id not in {0, *seen} for each in there):
         # The caller may be dead, and that host its replacement. A live caller asks again.
         raise MembershipRejected(f"another host has joined at {address} meanwhile")
-    older = directory.older_host(MOVES_PROTOCOL)
-    return await propose(
-        router, MOVE if takes and is_known and older is None else "host", id_, address, *site
-    )
+    return await propose(router, MOVE if takes and is_known else "host", id_, address, *site)
 
 
 async def was_given_up(host: Host, others: Sequence[str]) -> bool:

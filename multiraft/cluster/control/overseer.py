@@ -61,7 +61,7 @@ from multiraft.engine.host.asking import try_call
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.logs import get_logger
 from multiraft.moved import gained_fields
-from multiraft.protocols import APPLY_LAG_PROTOCOL, CALLS_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL
+from multiraft.protocols import APPLY_LAG_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 from multiraft.statistics import Durations, Timings
 from multiraft.status import SLOW_APPLY, SLOW_CPU
@@ -305,8 +305,7 @@ class Overseer:
         is_current = directory.older_host(PLACEMENT_PROTOCOL) is None
         merges = await self._verdicts.current(self._router.table.settings or Settings()) if is_current else {}
         self._loads.look()
-        is_old = directory.older_host(CALLS_PROTOCOL) is not None
-        rates, reads = self._loads.rates, {} if is_old else dict(self._loads.reads)
+        rates, reads = self._loads.rates, dict(self._loads.reads)
         reads.pop(DIRECTORY, None)
         led = (group.id for group in self._host.leading if group.id != DIRECTORY)
         waits = [*self._reconciler.waits.items()][:WAITS_MAX]
@@ -324,10 +323,10 @@ class Overseer:
             tuple(self._uniter.small),
             late_ms,
             self._misses(),
-            (0, 0.0) if is_old else calls,
+            calls,
             reads,
-            None if is_old else self._splitter.sizes.total(),
-            {} if is_old else self._splitter.hot,
+            self._splitter.sizes.total(),
+            self._splitter.hot,
             self._host.config.balance_leaders or not is_current,
             merges,
             self._writing(directory) if is_current else NOTHING,

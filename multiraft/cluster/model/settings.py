@@ -10,13 +10,13 @@ import attrs
 from multiraft.cluster.model.site import NAME_MAX
 from multiraft.errors import ConfigError
 from multiraft.moved import gained_fields
-from multiraft.protocols import IDEMPOTENCY_PROTOCOL, PLACEMENT_PROTOCOL, SHARES_PROTOCOL
+from multiraft.protocols import IDEMPOTENCY_PROTOCOL, PLACEMENT_PROTOCOL
 
 COPIES_MAX: Final = 15
 ZONES_MAX: Final = 64
 SPLIT_BYTES: Final = 64 << 20
 SHARES: Final = frozenset({"split_share", "split_load_share"})
-PROTOCOLS: Final = dict.fromkeys(SHARES, SHARES_PROTOCOL) | {
+PROTOCOLS: Final = {
     "idempotency_s": IDEMPOTENCY_PROTOCOL,
     "leader_zones": PLACEMENT_PROTOCOL,
 }
@@ -97,9 +97,8 @@ class Settings:
         """Without shares that are as by default: earlier versions refuse a table with names they lack."""
         fields = attrs.fields_dict(Settings)
         values = attrs.asdict(self, recurse=False).items()
-        return {
-            name: value for name, value in values if name not in PROTOCOLS or value != fields[name].default
-        }
+        later = SHARES | PROTOCOLS.keys()
+        return {name: value for name, value in values if name not in later or value != fields[name].default}
 
     def changed(self, changes: Mapping[str, object]) -> Settings:
         """Raises: ConfigError, naming the setting."""

@@ -60,7 +60,7 @@ from multiraft.errors import (
     outcome_unknown,
 )
 from multiraft.messages import FOLLOWED, PINNED, PLACED, PLANNED
-from multiraft.protocols import FORGETS_PROTOCOL, KEYS_PROTOCOL, PLACEMENT_PROTOCOL
+from multiraft.protocols import PLACEMENT_PROTOCOL
 from multiraft.status import GroupStatus, PeerStatus, SnapshotInfo
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
@@ -464,8 +464,8 @@ class Group(MembershipCalls):
 
         Args:
             expected: Apply the change only if `GroupStatus.version` still has this value.
-            forget_removed: Drop previously removed members from the list, once all hosts support that. Use it
-                only if multiraft picks all future member ids, because unused ids may then count as removed.
+            forget_removed: Drop previously removed members from the list. Use it only if multiraft picks all
+                future member ids, because unused ids may then count as removed.
 
         Returns:
             The added members with their ids.
@@ -482,8 +482,7 @@ class Group(MembershipCalls):
         steps = [_addition(member) for member in added]
         for verb, ids in ((Verb.REMOVE, remove), (Verb.PROMOTE, promote), (Verb.DEMOTE, demote)):
             steps += [Step(verb, _checked_id(member)) for member in ids]
-        forgets = forget_removed and self.older_host(FORGETS_PROTOCOL) is None
-        await self._change(steps, expected, self.membership.forgettable if forgets else 0)
+        await self._change(steps, expected, self.membership.forgettable if forget_removed else 0)
         return added
 
     async def set_key_range(self, keys: KeyRange, expected: Index | None = None) -> None:
@@ -520,8 +519,6 @@ class Group(MembershipCalls):
         for peer in self.routes.values():
             if not peer.protocol:
                 return f"the host at {peer.address} has not said yet which version it runs"
-            if peer.protocol < KEYS_PROTOCOL:
-                return f"the host at {peer.address} runs a version that cannot give a group its keys"
         return None
 
     async def split(

@@ -25,7 +25,6 @@ from multiraft.engine.peers.sender import Sender
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import ConfigError, MembershipRejected, NotLeader
 from multiraft.messages import Hello, JoinAnswer, JoinRequest, Message, MessageType
-from multiraft.protocols import FORGETS_PROTOCOL
 from multiraft.types import GroupId, MemberId, Role
 
 UNCERTAIN_MAX = 1024
@@ -111,8 +110,7 @@ class Joining:
             return
         self._greetings.answer(group, request.member, peer)
         if not request.add:
-            spent = group.membership.spent if peer.newest >= FORGETS_PROTOCOL else 0
-            self._answer(peer.address, place, request, "", spent)
+            self._answer(peer.address, place, request, "", group.membership.spent)
         elif group.membership.has_removed(request.member):
             self._answer(peer.address, place, request, Kind.WAS_REMOVED.text(request.member))
         elif known is not None and known.address == request.address:

@@ -47,7 +47,6 @@ from multiraft.events import MergeAborted
 from multiraft.interfaces import GroupLog
 from multiraft.logs import get_logger
 from multiraft.messages import PLACED, ConfChange, Run
-from multiraft.protocols import MERGES_PROTOCOL
 from multiraft.types import GroupId, Index, MemberId, Role
 
 if TYPE_CHECKING:
@@ -195,7 +194,7 @@ class Merges:
         """Why the group's leader does not take a step that fits the members; None: it does."""
         if self._host.disk_full is not None:
             return self._host.disk_full
-        lacking = lagging(group, MERGES_PROTOCOL, "merges")
+        lacking = lagging(group)
         if lacking is not None or isinstance(step, Unite):
             return lacking
         left = self._host.groups.get(step.left)
@@ -414,13 +413,10 @@ class Merges:
                 asked.setdefault(union.group, _Asked(self._host)).ask(left, gone)
 
 
-def lagging(group: Group, protocol: int, what: str) -> str | None:
+def lagging(group: Group) -> str | None:
     """Whom a leader waits for before its group divides, or merges."""
     raft = group.raft
     for id_, progress in raft.progress.items():
-        peer = group.routes.get(id_)
-        if peer is not None and 0 < peer.protocol < protocol:
-            return f"the host at {peer.address} runs a version that does not know {what}"
         behind = progress.state is SNAPSHOT or progress.next < raft.first_index
         if id_ != raft.id and progress.recent_active and behind:
             return f"member {id_} needs a snapshot first"

@@ -39,7 +39,6 @@ from multiraft.engine.raft.core import RaftRole
 from multiraft.errors import MultiraftError
 from multiraft.interfaces import StateMachine
 from multiraft.messages import ConfChange
-from multiraft.protocols import FORGETS_PROTOCOL, SPLITS_PROTOCOL
 from multiraft.types import GroupId, Index, MemberId
 
 KEY_SHARE: Final = 4
@@ -144,8 +143,6 @@ class Splits:
         change = Change.of(ConfChange.decode(payload))
         if change.settled or isinstance(change.merging, Gone):
             self._settling[group] = group.raft.last_index + 1
-        if change.spent and (older := group.older_host(FORGETS_PROTOCOL)) is not None:
-            return f"the host at {older} runs a version that does not forget removed members"
         reshapes = change.split is not None or isinstance(change.merging, (Freeze, Unite))
         grows = any(step.verb is Verb.ADD for step in change.steps)
         if (reshapes or grows) and (reason := mismatch_reason(group)):
@@ -196,7 +193,7 @@ class Splits:
         return self._settling.get(group) == group.raft.pending_conf_index
 
     def _lacking(self, group: Group) -> str | None:
-        lacking = lagging(group, SPLITS_PROTOCOL, "splits")
+        lacking = lagging(group)
         if lacking is not None:
             return lacking
         if sum(self._is_awaited(each) for each in self._young) >= YOUNG_MAX:

@@ -6,7 +6,6 @@ from typing import cast
 
 from multiraft.engine.groups.group import Group
 from multiraft.errors import ProposalDropped
-from multiraft.protocols import FOUND_PROTOCOL
 from multiraft.ranges.machine.claims import CLAIM_BYTES
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.legacy import encode_claim, encode_found
@@ -30,8 +29,6 @@ class StoreState:
         return cast("bytes", await group.propose(encode_claim(value)))
 
     async def propose_founders(self, group: Group, value: bytes) -> bytes:
-        if (older := group.older_host(FOUND_PROTOCOL)) is not None:  # it would stop at this entry
-            raise ProposalDropped(f"the host at {older} runs an earlier version")
         stored = await group.propose(encode_found(value))
         if isinstance(stored, Refused):
             raise ProposalDropped(stored.reason)

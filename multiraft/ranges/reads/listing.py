@@ -124,8 +124,7 @@ class Listing:
         return following % SUMS, [key for _, key in found]
 
     async def clear(self) -> None:
-        if not await self._sender.peers.is_upgraded():
-            self._sender.legacy.check_clear()
+        await self._sender.peers.is_upgraded()  # refreshes what `_clear_range` chooses its entry by
         try:
             await gather(self._clear_span, [span for _, *span in self._router.ranges.cut(b"", None)])
         except MultiraftError as error:

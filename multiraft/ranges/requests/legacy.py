@@ -27,7 +27,6 @@ from multiraft.errors import (
     ProposalTooLarge,
     StorageFull,
 )
-from multiraft.protocols import CLEAR_PROTOCOL
 from multiraft.ranges.model import legacy as commands
 from multiraft.ranges.model.calls import Read
 from multiraft.ranges.model.commands import Body, Call
@@ -137,11 +136,6 @@ class LegacyClient:
         if outcome is None:
             return WatchConflict("a watched key has changed")
         return [*map(_result, request.calls, [None] if type(outcome) is int else outcome)]
-
-    def check_clear(self) -> None:
-        for group in self._router.host.groups.values():
-            if (older := group.older_host(CLEAR_PROTOCOL)) is not None:
-                raise ProposalDropped(f"the host at {older} runs an earlier version, which cannot do this")
 
     async def clear(self, key: bytes) -> Any:
         """Clear the key's range, and return its end."""

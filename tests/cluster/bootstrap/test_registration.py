@@ -12,8 +12,6 @@ from multiraft import HostConfig
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.bootstrap.registration import put_host
 from multiraft.cluster.control.reconciler import propose
-from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.protocols import MOVES_PROTOCOL
 from tests.api.programs import Ledger
 from tests.cluster.test_any_key import until, words
 from tests.kv.hosts import free_addresses
@@ -48,8 +46,7 @@ async def test_a_cluster_begins_with_many_groups_however_long_their_keys_are(tmp
             assert len(cluster.router.table.groups) == 301
 
 
-async def test_a_host_that_was_displaced_is_kept_where_all_hosts_know_of_that(tmp_path: Path) -> None:
-    """Hosts of an earlier version drop it. All have to make the same of an entry."""
+async def test_a_host_that_was_displaced_is_kept(tmp_path: Path) -> None:
     first, second = free_addresses(2)
     hosts = [
         HostConfig(data_dir=str(tmp_path / each[-5:]), listen=each, tick_interval_s=0.05)
@@ -62,15 +59,11 @@ async def test_a_host_that_was_displaced_is_kept_where_all_hosts_know_of_that(tm
                 ClusterConfig(host=hosts[1], join=[first], machine="b"), lambda _: Ledger()
             ) as other,
         ):
-            (peer,) = other.host.group(DIRECTORY).routes.values()
-            found = []
-            for peer.protocol in (MOVES_PROTOCOL, MOVES_PROTOCOL - 1):
-                for id_, address in ((7, "127.0.0.1:1"), (8, "127.0.0.1:2")):
-                    await put_host(cluster.router, id_, address, "", "c", 1.0)
-                # This host's table may not have them yet.
-                await put_host(other.router, 7, "127.0.0.1:2", "", "c", 1.0)
-                found.append({each.id for each in other.hosts.values()} - {cluster.host.id, other.host.id})
-            assert found == [{7, 8}, {7}]
+            for id_, address in ((7, "127.0.0.1:1"), (8, "127.0.0.1:2")):
+                await put_host(cluster.router, id_, address, "", "c", 1.0)
+            # This host's table may not have them yet.
+            await put_host(other.router, 7, "127.0.0.1:2", "", "c", 1.0)
+            assert {each.id for each in other.hosts.values()} - {cluster.host.id, other.host.id} == {7, 8}
 
 
 async def test_rows_are_reported_in_proposals_that_each_host_takes(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from multiraft.cluster.model.settings import SHARES, Settings
 from multiraft.cluster.model.table import FORMAT, FORMAT_SHARES, HostRow, Table
 from multiraft.cluster.planning.presence import Presence, Report
 from multiraft.cluster.sizing.sizes import share_limit
-from multiraft.protocols import SHARES_PROTOCOL
+from multiraft.protocols import IDEMPOTENCY_PROTOCOL
 from tests.cluster.test_any_key import Words
 from tests.host.helpers import config
 from tests.processes.joined import command, processes, until, write
@@ -56,15 +56,15 @@ def test_earlier_versions_read_the_table_until_a_share_is_changed() -> None:
 
 
 @pytest.mark.slow
-async def test_shares_are_refused_while_a_host_does_not_know_them(tmp_path: Path) -> None:
+async def test_a_setting_is_refused_while_a_host_does_not_know_it(tmp_path: Path) -> None:
     async with open_cluster(ClusterConfig(host=config(tmp_path)), lambda _: Words()) as cluster:
         await cluster.configure(copies=1)
         routes: dict[int, Any] = cluster.host.group(DIRECTORY).routes
-        routes[77] = SimpleNamespace(address="old:1", protocol=SHARES_PROTOCOL - 1)
-        with pytest.raises(MembershipRejected, match="old:1 runs a version that does not know split_share"):
-            await cluster.configure(split_share=0.5)
+        routes[77] = SimpleNamespace(address="old:1", protocol=IDEMPOTENCY_PROTOCOL - 1)
+        with pytest.raises(MembershipRejected, match="old:1 runs a version that does not know idempotency_s"):
+            await cluster.configure(idempotency_s=600)
         del routes[77]
-        assert (await cluster.configure(split_share=0.5)).split_share == 0.5
+        assert (await cluster.configure(idempotency_s=600)).idempotency_s == 600
 
 
 @pytest.mark.slow
