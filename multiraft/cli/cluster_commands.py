@@ -33,7 +33,7 @@ def _host(_: click.Context, __: click.Parameter, text: str | None) -> int | str 
 
 
 host_argument = click.argument("which", metavar="[HOST]", required=False, callback=_host)
-machine_option = click.option("--machine", metavar="NAME", help="All hosts of this machine, instead of HOST.")
+machine_option = click.option("--machine", metavar="NAME", help="All hosts of machine NAME, instead of HOST.")
 wait_option = click.option(
     "--timeout",
     "timeout_s",
@@ -57,7 +57,7 @@ def command() -> None:
     """
 
 
-@command.command("status")
+@command.command("status", short_help="Show hosts, settings, warnings and pending moves.")
 @click.option(
     "--groups", "all_groups", is_flag=True, help="List all ranges, not only those with pending work."
 )
@@ -188,7 +188,7 @@ def pause(off: bool, api: Api, as_json: bool) -> None:
     _print(api.post("cluster/settings", {"paused": not off}, TIMEOUT_S), as_json)
 
 
-@command.command("drain")
+@command.command("drain", short_help="Move all replicas off a host, so that it can be removed.")
 @host_argument
 @machine_option
 @wait_option
@@ -198,7 +198,11 @@ def drain(
 ) -> int:
     """Move all leaders and replicas off a host, so that it can be removed.
 
-    Ctrl-C only stops waiting. Use `multiraft cluster resume` to cancel the drain.
+    The command waits until the host has no replicas, even while no other host can take them. Ctrl-C only
+    stops waiting. Use `multiraft cluster resume` to cancel the drain.
+
+    Before maintenance, use `multiraft host drain` instead. That command moves only the leaders if the
+    replicas cannot move, and also works with manual placement.
 
     \b
       multiraft cluster drain 3 --host 10.0.0.1:8001

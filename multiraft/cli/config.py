@@ -50,7 +50,7 @@ def command() -> None:
     """
 
 
-@command.command("default")
+@command.command("default", short_help="Print a configuration file with every field documented.")
 def default() -> None:
     """Print a configuration file that documents every field and its default.
 
@@ -116,7 +116,7 @@ def _notes(found: ServeConfig) -> Iterator[str]:
                 yield f"tls.cert: {fault}, so other hosts would refuse this one"
 
 
-@command.command("show")
+@command.command("show", short_help="Print the effective configuration.")
 @file_argument
 @json_option
 def show(path: str, as_json: bool) -> None:

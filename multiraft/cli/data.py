@@ -24,7 +24,8 @@ from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.state.rows import after
 
 KEY_HELP: Final = r"""A key or prefix is text with the escapes \xNN, \n, \r, \t and \\, or a tuple key such as
-'("order", 7)'. The host must run `multiraft serve`."""
+'("order", 7)'. Where `multiraft status` or the web UI shows a byte as %AA, type \xAA.
+The host must run `multiraft serve`."""
 TTL_MAX: Final = 10**12
 UNITS_S: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 

@@ -57,7 +57,7 @@ def command() -> None:
     """
 
 
-@command.command("list")
+@command.command("list", short_help="List hosts with their state, replicas and leaders.")
 @asks_host
 def list_hosts(api: Api, as_json: bool) -> None:
     """List hosts with their reachability, version, replica count and leader count.
@@ -73,17 +73,22 @@ def list_hosts(api: Api, as_json: bool) -> None:
     print(verdict_line(whole or health))
 
 
-@command.command("drain")
+@command.command("drain", short_help="Move leaders off a host, as before maintenance.")
 @address_argument
 @timeout_option
 @asks_host
 def drain(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
     """Transfer leadership away from the host at ADDRESS, for example before maintenance.
 
-    The host keeps its replicas, and each group goes to the reachable voter that leads the fewest.
+    With manual placement the host keeps its replicas, and each group goes to the reachable voter that leads
+    the fewest groups.
 
     With automatic placement the host stays drained until `multiraft cluster resume`. If other hosts can take
-    its replicas and the cluster is not paused, the command also waits until they have moved.
+    its replicas and the cluster is not paused, the command also waits until the replicas have moved.
+    Otherwise it returns once the leaders have moved.
+
+    To empty a host before you remove it, use `multiraft cluster drain` instead. That command always waits
+    for the replicas, even while no other host can take them.
 
     \b
       multiraft host drain 10.0.0.2:7001 --host 10.0.0.1:8001
@@ -172,7 +177,7 @@ def _handing_over(api: Api, leaving: str, avoided: set[str], timeout_s: float) -
     return hand_over
 
 
-@command.command("leave")
+@command.command("leave", short_help="Remove a host from all groups, without a replacement.")
 @address_argument
 @timeout_option
 @asks_host
@@ -202,7 +207,7 @@ def leave(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
     return for_all(api, remove, as_json, nothing=_nobody_at(leaving))
 
 
-@command.command("replace")
+@command.command("replace", short_help="Replace a running or dead host with a new one.")
 @address_argument
 @click.option("--with", "successor", required=True, metavar="HOST:PORT", help="HTTP address of the new host.")
 @timeout_option

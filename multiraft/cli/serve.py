@@ -120,7 +120,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 )
 @click.option("--siblings", hidden=True, default="", help="Addresses of all hosts that share the ports.")
 @click.option("--zone", help="Failure domain, such as a data centre. Replicas are spread across zones.")
-@click.option("--machine", help="Machine name, shared by all hosts on one machine.  [default: detected]")
+@click.option("--machine", help="Name of the computer, shared by all its hosts.  [default: detected]")
 @click.option("--capacity", type=float, help="Relative share of replicas for this host.  [default: 1]")
 @click.option("--cluster-id", help="Cluster name. Hosts with a different name are refused.")
 @settings_option

@@ -217,6 +217,35 @@ def leaves(command: click.Command, name: str) -> Iterator[tuple[str, click.Comma
         yield from leaves(found, f"{name} {each}")
 
 
+def command_groups(group: click.Group, *words: str) -> Iterator[tuple[tuple[str, ...], list[str]]]:
+    """The words that lead to each group, at any depth, and the names of its commands."""
+    context = click.Context(group)
+    names = group.list_commands(context)
+    yield words, names
+    for name in names:
+        if isinstance(found := group.get_command(context, name), click.Group):
+            yield from command_groups(found, *words, name)
+
+
+def test_no_listing_cuts_off_a_description(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Click shortens a first sentence that does not fit the line, unless the command has a `short_help`."""
+    monkeypatch.setenv("COLUMNS", "80")
+    groups = dict(command_groups(main.multiraft))
+    assert {(), ("cluster",), ("host",), ("config",)} <= groups.keys()
+    for words, names in groups.items():
+        listing = run(capsys, *words, "--help").out.partition("\nOptions:")[2]
+        for name in names:
+            assert re.search(rf"^  {name}  +\S", listing, re.MULTILINE), (*words, name)
+        assert [line for line in listing.splitlines() if line.endswith("...")] == []
+
+
+@pytest.mark.parametrize(("group", "other"), [("host", "cluster"), ("cluster", "host")])
+def test_each_drain_names_the_other(capsys: pytest.CaptureFixture[str], group: str, other: str) -> None:
+    assert f"`multiraft {other} drain`" in " ".join(run(capsys, group, "drain", "--help").out.split())
+
+
 @pytest.mark.slow
 def test_help_shows_examples_and_they_are_right() -> None:
     """Whoever copies one, and puts in an address, is told of no wrong option."""
