@@ -205,6 +205,28 @@ async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tm
 
 
 @pytest.mark.release
+async def test_three_replicas_fit_beside_long_keys(browser: Browser, tmp_path: Path) -> None:
+    """In a window of 1,300 pixels, without scrolling sideways."""
+
+    def of(name: str, **options: Any) -> ClusterConfig:
+        host = HostConfig(data_dir=str(tmp_path / name), listen="127.0.0.1:0", http="127.0.0.1:0")
+        return ClusterConfig(host=host, **options)
+
+    def watch(page: Any) -> None:
+        page.set_viewport_size({"width": 1300, "height": 900})
+        page.goto(f"http://{first.host.http_address}/")
+        replicas = page.locator("#group-rows tr", has_text="%AA").locator("td:last-child")
+        playwright.expect(replicas).to_have_text([re.compile(r"^\S+, \S+, \S+$")] * 3)
+        assert page.locator("#groups .scroll").evaluate("box => box.scrollWidth - box.clientWidth") == 0
+
+    async with open_database(of("a", boundaries=[b"\xaa" * 30, b"\xaa" * 31])) as db:
+        first = db.cluster
+        join = [first.host.address]
+        async with open_database(of("b", join=join)), open_database(of("c", join=join)):
+            await browser.look(watch)
+
+
+@pytest.mark.release
 async def test_a_host_without_replicas_shows_the_hot_range_and_the_machines(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
