@@ -366,12 +366,13 @@ def speed() -> str:
         name = "Engine: small writes in {groups:,} groups, after {age:,} writes"
         rows.append([name.format_map(newest("aging")[0]["row"]), rate, ""])
     for workload, name in (("put", "puts"), ("batch", "transfers between two ranges")):
-        with suppress(NotRecorded):
-            rate, ratio = (
-                about("postgres", each, workload=workload, callers=64)
-                for each in ("one_per_second", "one_ratio")
-            )
-            rows.append([f"Database: {name} from one client", rate, f"{ratio} times its rate"])
+        for layout, clients in (("one", "one client"), ("spread", "three clients")):
+            with suppress(NotRecorded):
+                rate, ratio = (
+                    about("postgres", f"{layout}_{figure}", workload=workload, callers=64)
+                    for figure in ("per_second", "ratio")
+                )
+                rows.append([f"Database: {name} from {clients}", rate, f"{ratio} times its rate"])
     return table(["Workload", "Per second", "Against replicated PostgreSQL"], rows)
 
 
