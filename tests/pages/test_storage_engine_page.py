@@ -72,6 +72,13 @@ def test_sql_per_tenant(tmp_path):
             assert python("-c", client) == re.findall(r"  # (.*)", client)
 
 
+def test_the_keyed_receipts_are_quoted_from_the_example():
+    example = (DOCS / "examples" / "ordered.py").read_text(encoding="utf-8").splitlines()
+    excerpt = PROGRAM.findall(PAGE)[2]
+    assert "def find_keyed_receipt" in excerpt
+    assert [line for line in excerpt.splitlines() if line not in example] == []
+
+
 @pytest.mark.release
 def test_the_fault_test_passes():
-    python("-c", PROGRAM.findall(PAGE)[2] + "test_no_acknowledged_write_is_lost()")
+    python("-c", PROGRAM.findall(PAGE)[3] + "test_no_acknowledged_write_is_lost()")
