@@ -118,26 +118,22 @@ class Semaphore:
 
     async def __aexit__(self, *_: object) -> None:
         self.patience.ended += 1
-        self._free += 1
-        while self._free and self._waiting and (signal := self._next()) is not None:
-            self._free -= 1
-            del self._waiting[signal]
-            wake(signal)
+        if not self._waiting:
+            self._free += 1
+            return
+        del self._waiting[signal := self._next()]
+        wake(signal)
 
-    def _next(self) -> Signal | None:
-        """Whose turn it is. None keeps a free place for a caller that is yet to come."""
-        patience, waiting = self.patience, self._waiting
+    def _next(self) -> Signal:
+        """Even one without much time: a place that stayed free would wait for a release that may not come."""
+        waiting = self._waiting
         if self._places == 1:
             return next(iter(waiting))
         now, times = time.monotonic(), waiting.values()
         oldest_s, newest_s = now - next(iter(times)), now - next(reversed(times))
-        most_s = patience.choose(oldest_s, newest_s, len(waiting), self._places, now)
+        most_s = self.patience.choose(oldest_s, newest_s, len(waiting), self._places, now)
         if newest_s <= most_s:
             return next(each for each, since in waiting.items() if now - since <= most_s)
-        # The link's queue and the host would take a caller that is about to leave for a new one, and serve
-        # it first. Half of the places stay in use, so that their release comes back here.
-        if 2 * self._free <= self._places and patience.is_hopeless(newest_s, now):
-            return None
         return next(reversed(waiting))
 
 

@@ -83,9 +83,14 @@ class Patience:
         self.update_rate(now)
         return self._losses.per_s(now) > LEFT_PART * max(1.0, self._rate)
 
-    def reported(self, timeout_s: float, now: float) -> None:
-        """A client withdraws requests. It knows their whole waits, of which this queue saw only the end."""
-        self._reported_s, self._reported_until = timeout_s, now + MEMORY_S
+    def reported(self, timeout_s: float, now: float) -> float:
+        """A client withdraws requests. It knows their whole waits, of which this queue saw only the end.
+
+        Returns the shortest timeout that any client has named of late. What suits its callers suits all.
+        """
+        if timeout_s <= OUTLASTED * self._reported_s or now >= self._reported_until:
+            self._reported_s, self._reported_until = timeout_s, now + MEMORY_S
+        return self._reported_s
 
     def gave_up(self, waited_s: float, now: float, count: int = 1) -> None:
         # A wait can be negative, as a host's `now` is the start of its pass.

@@ -233,7 +233,7 @@ class Connection:
         unanswered = [*filter(None, map(self._requests.get, asked.ids))]
         unseen = asked.unsent
         if timeout_s >= DELAY_S_MIN:  # quicker callers have changed their minds, and show no overload
-            admission.patience.reported(timeout_s, trio.current_time())
+            timeout_s = admission.patience.reported(timeout_s, trio.current_time())
             # Admission counts the unanswered ones itself. But the first signs of overload are the others,
             # whose replies came just too late.
             unseen += len(asked.ids) - len(unanswered)

@@ -1,11 +1,13 @@
 """Admission times out no call that its host has time for."""
 
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from multiraft.engine.groups.admission import LIMIT_FIRST, Admission
+from multiraft.remote.driver import Semaphore, TrioDriver
 from multiraft.runtime.patience import NEWEST, OLDEST, Patience
 from tests.groups.passes import Passes
 from tests.ranges.simulated_cluster import simulated
@@ -133,6 +135,27 @@ async def test_bodies_that_outlast_their_callers_hold_up_no_others(fleet, monkey
     await service.offer(1.6, 4)
     calls = await service.offer(1.6, 4)
     assert await outcomes(calls) == {"done": len(calls)}
+
+
+async def test_no_place_stays_free_while_a_caller_waits(autojump_clock, monkeypatch):
+    """It may be a patient one, and the other holders may wait for it, or for a lost range."""
+    monkeypatch.setattr("multiraft.remote.driver.time", SimpleNamespace(monotonic=trio.current_time))
+    semaphore = Semaphore(TrioDriver(), 4)
+    for _ in range(4):
+        await semaphore.__aenter__()
+    semaphore.patience.gave_up(1, trio.current_time(), count=100)
+    with trio.fail_after(0.6):
+        async with trio.open_nursery() as waiters:
+            waiters.start_soon(semaphore.__aenter__)
+            await trio.sleep(0.5)
+            assert semaphore.patience.is_hopeless(0.5, trio.current_time())
+            await semaphore.__aexit__()
+
+
+def test_a_host_goes_by_the_shortest_timeout_that_its_clients_have_named_of_late():
+    patience = Patience()
+    named = [(3, 0), (0.5, 1), (3, 2), (0.6, 3), (3, 5), (3, 7)]
+    assert [patience.reported(*each) for each in named] == [3, 0.5, 0.5, 0.6, 0.6, 3]
 
 
 def test_no_timeout_is_guessed_from_a_long_queue():
