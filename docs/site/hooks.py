@@ -26,6 +26,7 @@ from mkdocs.structure.files import File, Files
 from multiraft import public
 from multiraft.admin.openapi import ALL_ROUTES, document
 from multiraft.cli import main
+from multiraft.moved import present_name
 
 ROOT = Path(__file__).parents[2]
 ELSEWHERE = {
@@ -187,8 +188,9 @@ def reference_page() -> Iterator[str]:
             made = not re.search(
                 r"\bMade by\b", found.__doc__ or ""
             )  # those that a program gets need no arguments
+            home = present_name(found.__module__) or found.__module__  # pickles keep the former name
             yield (
-                f"::: {found.__module__}.{last}\n    options:\n      filters: {_filters(found)}\n"
+                f"::: {home}.{last}\n    options:\n      filters: {_filters(found)}\n"
                 f"      merge_init_into_class: {json.dumps(made)}\n"
                 f"      show_if_no_docstring: {json.dumps(attrs.has(found))}\n"
             )

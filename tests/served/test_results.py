@@ -18,7 +18,8 @@ def connection_on(stream, memory):
 
 
 def budget(memory):
-    return ResultBudget(SimpleNamespace(_scheduler=None, _calls=SimpleNamespace(late_bytes=0)), memory)
+    engine = SimpleNamespace(unsent_answer_bytes=lambda: 0)
+    return ResultBudget(SimpleNamespace(upper=SimpleNamespace(engine=engine)), memory)
 
 
 @pytest.mark.usefixtures("autojump_clock")
