@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
@@ -73,15 +74,20 @@ class MovedModules:
     """An import finder and loader that gives the new module for the former name."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        if (present := present_name(name)) is None or (present not in sys.modules and not find_spec(present)):
+        if (present := present_name(name)) is None or (found := find_spec(present)) is None:
             return None
-        return ModuleSpec(name, self, loader_state=present)  # type: ignore[arg-type]
+        spec = ModuleSpec(name, self, origin=found.origin, loader_state=present)  # type: ignore[arg-type]
+        spec.submodule_search_locations = found.submodule_search_locations
+        return spec
 
-    def create_module(self, _spec: ModuleSpec) -> None:
-        return None
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """Returns a stand-in. Another thread can get it before `exec_module` replaces it, so it must work."""
+        present, stand_in = import_module(spec.loader_state), ModuleType(spec.name)
+        vars(stand_in)["__getattr__"] = partial(getattr, present)
+        return stand_in
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(module.__spec__.loader_state)  # type: ignore[union-attr]
+        sys.modules[module.__name__] = sys.modules[module.__spec__.loader_state]  # type: ignore[union-attr]
 
 
 # First, because a package under its former name has the present one's `__path__`. The usual finder would load

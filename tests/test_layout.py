@@ -173,3 +173,18 @@ for found in pkgutil.walk_packages(multiraft.engine.__path__, "multiraft.engine.
 assert importlib.util.find_spec("multiraft.host.missing") is None
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_thread_that_imports_a_former_name_beside_another_one_gets_the_whole_module():
+    program = """
+import concurrent.futures, time, multiraft
+
+def load(number):
+    time.sleep(0.03 * number)
+    from multiraft.host.host import Host
+    return Host
+
+with concurrent.futures.ThreadPoolExecutor(6) as threads:
+    assert {*threads.map(load, range(6))} == {multiraft.Host}
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -34,6 +34,6 @@ def test_upper_layers_use_no_private_attribute_of_a_host() -> None:
         for file in PACKAGE.rglob("*.py")
         if file.relative_to(PACKAGE).parts[0] not in ("engine", "storage", "testing", "transport")
         for number, line in enumerate(file.read_text().splitlines(), 1)
-        if re.search(r"host\._(?!_|replace\(|asdict\()", line)
+        if re.search(r"(host|engine)\._(?!_|replace\(|asdict\()|\._scheduler\b", line)
     ]
     assert used == []

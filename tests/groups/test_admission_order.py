@@ -137,7 +137,8 @@ async def test_bodies_that_outlast_their_callers_hold_up_no_others(fleet, monkey
     assert await outcomes(calls) == {"done": len(calls)}
 
 
-async def test_no_place_stays_free_while_a_caller_waits(autojump_clock, monkeypatch):
+@pytest.mark.usefixtures("autojump_clock")
+async def test_no_place_stays_free_while_a_caller_waits(monkeypatch):
     """It may be a patient one, and the other holders may wait for it, or for a lost range."""
     monkeypatch.setattr("multiraft.remote.driver.time", SimpleNamespace(monotonic=trio.current_time))
     semaphore = Semaphore(TrioDriver(), 4)

@@ -118,9 +118,6 @@ class HostStatistics:
     """Hosts of a database that may still run logged calls. Functions can be changed once there are none."""
 
 
-pickled_as_of("multiraft.host.host", HostStatistics)
-
-
 class _RefusedAgain(MembershipRejected):
     """An earlier request may have succeeded although its answer was lost."""
 
@@ -1237,3 +1234,7 @@ def _report_others(groups: Mapping[GroupId, Group], wanted: Iterable[GroupId], p
                 members=", ".join(sorted(present)),
             )
             return
+
+
+# Last: from here on, other threads find this module under that name.
+pickled_as_of("multiraft.host.host", Host, HostStatistics)
