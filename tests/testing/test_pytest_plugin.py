@@ -28,6 +28,8 @@ def test_the_engine_is_not_rewritten():
     from multiraft import compiled
     from multiraft.engine.raft import core
     assert core.__file__.endswith(".py") != compiled.COMPILED
+    import multiraft.raft.core
+    assert multiraft.raft.core is core
 """
 UNRELATED_TEST = """
 import sys
