@@ -40,6 +40,18 @@ from tests.ranges.simulated_cluster import intercept, outcome_of, simulated
 
 
 @simulated
+async def test_a_new_range_gets_a_host_that_its_creator_has_not_heard_of_yet(fleet):
+    _, b, c = await start(fleet, 3, running=2)
+    isolate(fleet, b)
+    await revive(c)
+    fleet.network.unblock_all()
+    assert len(b.node.router.table.hosts) == 2
+    group = await b.node.create_range(b"k", b"m")
+    await until(lambda: group in b.node.router.table.groups)
+    assert [each.role.name for each in b.node.router.table.groups[group].members] == ["VOTER"] * 3
+
+
+@simulated
 async def test_ranges_are_created_once_and_dropped_everywhere(fleet):
     a, b, _, d = hosts = await start(fleet, 4)
     with pytest.raises(NoSuchRange):

@@ -110,6 +110,9 @@ class Provisioning:
             raise ValueError(f"the start and end of a range can have {most} bytes at most")
         async with self._calls:
             self._check_versions()
+            if len(router.table.hosts) < router.settings.copies:
+                # This copy of the table may lack hosts that are ready. On two hosts a range has one voter.
+                await host.group(DIRECTORY).read_barrier()
             silent = {number for number, each in router.table.hosts.items() if host.is_silent(each.address)}
             rooms = self._bulletin.rooms()
             hosts = choose_hosts(router.table, router.settings.copies, silent, self._pending, rooms)
