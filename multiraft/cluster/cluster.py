@@ -55,6 +55,7 @@ from multiraft.entries import RangeEntries
 from multiraft.errors import (
     MembershipRejected,
     NoLeader,
+    OutcomeUnknown,
 )
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId, KeyRange, Role
@@ -330,6 +331,7 @@ class Cluster(Joining):
             ConfigError: A setting is unknown or invalid.
             MembershipRejected: A host is too old to support the setting.
             NoLeader: The directory group has no quorum. Nothing changed.
+            OutcomeUnknown: The quorum was lost during the call, and the settings may have changed.
         """
         settings = with_sizes(settings)
         Settings().changed(settings)
@@ -470,7 +472,12 @@ class Cluster(Joining):
     async def _tell(self, *command: object) -> None:
         """Change the table, and wait until it is changed here."""
         await propose(self.router, *command)
-        await self.host.group(DIRECTORY).read_barrier()
+        try:
+            await self.host.group(DIRECTORY).read_barrier()
+        except NoLeader as error:  # which would say that nothing has changed
+            raise OutcomeUnknown(
+                f"the change was made, but this host has not seen it yet: {error}"
+            ) from error
 
     def instead(self, group: GroupId) -> str | None:
         """What to use where programs or people would place a group. None: nobody else does that."""

@@ -22,7 +22,7 @@ from multiraft import (
     RangeChanged,
     StateMachineFailed,
 )
-from multiraft.cluster import tailing
+from multiraft.cluster import cluster, tailing
 from multiraft.cluster.control import provisioning
 from multiraft.cluster.machine.machines import pack
 from multiraft.cluster.machine.standing import leads
@@ -49,6 +49,20 @@ async def test_a_new_range_gets_a_host_that_its_creator_has_not_heard_of_yet(fle
     group = await b.node.create_range(b"k", b"m")
     await until(lambda: group in b.node.router.table.groups)
     assert [each.role.name for each in b.node.router.table.groups[group].members] == ["VOTER"] * 3
+
+
+@simulated
+async def test_a_setting_that_has_changed_is_not_reported_as_refused(fleet, monkeypatch):
+    async def propose_and_lose_the_leader(*command):
+        await propose(*command)
+        isolate(fleet, b)
+
+    a, b, _ = await start(fleet, 3)
+    propose = cluster.propose
+    monkeypatch.setattr(cluster, "propose", propose_and_lose_the_leader)
+    with pytest.raises(OutcomeUnknown, match="the change was made"):
+        await b.node.configure(spread_s=7)
+    assert a.node.router.table.settings.spread_s == 7
 
 
 @simulated
