@@ -171,6 +171,8 @@ class Cluster:
             "every host is up", bound, lambda: all(host.scheduler for host in self.hosts)
         )
         yield from self._require(NOTHING_ADMITTED, bound, self._nothing_is_admitted)
+        # A proposal that waited for admission until now has not reached all members yet.
+        yield from self._require("all state machines are equal", bound, self._equal)
         yield from self._leftovers(self.world.now + bound)
         for group in self.group_ids:
             last = self._members_of(group)[0].machines[group].state
