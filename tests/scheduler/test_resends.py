@@ -8,6 +8,8 @@ from random import Random
 import pytest
 
 from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED
+from multiraft.errors import NoLeader
 from multiraft.messages import EntryKind, MessageType, Run
 from tests.host.test_recovery import data_of
 from tests.scheduler.bench_host import BenchHost
@@ -65,3 +67,22 @@ def test_a_forwarded_proposal_is_applied_once_or_refused_for_good(obstacle):
         proposed = {each for run in runs for each in run.payloads}
         taken = [each for run in runs if not is_refused(run) for each in run.payloads]
         assert [each for each in data_of(group) if each in proposed] == taken
+
+
+def test_a_follower_proposes_again_to_a_leader_that_has_outlived_a_refusal():
+    host = BenchHost(leader_wait_s=1)
+    group = host.create(hosts=3)
+    host.hear(group, 2, MessageType.HEARTBEAT, term=5)
+    host.propose(group, b"refused")
+    host.settle()
+    sent = host.wires.messages(MessageType.PROP)[-1]
+    group.proposals.refused(sent.runs[0].sequence, LEADERSHIP_CHANGED)
+    (first,) = host.propose(group, b"first")
+    for _ in range(30):
+        host.hear(group, 2, MessageType.HEARTBEAT, term=5)
+        host.tick()
+        host.settle()
+    assert isinstance(first.error, NoLeader)
+    host.propose(group, b"second")
+    host.settle()
+    assert [*host.wires.messages(MessageType.PROP)[-1].runs[0].payloads] == [b"second"]

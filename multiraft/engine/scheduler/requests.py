@@ -391,6 +391,8 @@ class Requests:
             no_leader = self._no_leader(group)
             for queue in late:
                 queue.expire_queued(no_leader)
+            # The term has outlived its refusal, which another host at the leader's address may have sent.
+            table.dead_term = 0
         since = group.no_leader_since
         if since is not None and now - since >= config.leader_wait_s:
             table.expire_outstanding("the group lost its leader before the result was known")
