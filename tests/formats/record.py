@@ -2,15 +2,18 @@
 
     RELEASE_PYTHON -I tests/formats/record.py tests/formats/releases/NAME
 
-Run it once per release, with a Python that has that release installed. It must work with every release, so
-it imports nothing from the tests. Applications and expected contents are shared with test_releases.py.
+Run it once per release, with a Python that has that release installed, before the manual changes.
+It must work with every release, so it imports nothing from the tests.
+Applications and expected contents are shared with test_releases.py.
 """
 
+import ast
 import importlib
 import importlib.util
 import inspect
 import json
 import os
+import pkgutil
 import re
 import shutil
 import socket
@@ -37,6 +40,7 @@ HAS_STAMPS = importlib.util.find_spec("multiraft.stamps") is not None
 HAS_SERVED = importlib.util.find_spec("multiraft.served") is not None
 HAS_SQL = importlib.util.find_spec("multiraft.sqlite") is not None
 HERE = Path(__file__).absolute().parent
+ROOT = HERE.parents[1]
 SMALL = {"segment_bytes": 64 << 10, "max_log_bytes": 1 << 20, "snapshot_keep_entries": 2}
 ITEMS = [str(number) * 6000 for number in range(10)]
 """Enough for the live log to span several segments."""
@@ -213,6 +217,42 @@ def _exports(module):
                     yield from _parameters(f"{name}.{member}", method)
 
 
+def _hidden_by_the_reference():
+    """`NOT_FOR_PROGRAMS` of the site's hooks, which cannot be imported without MkDocs."""
+    source = (ROOT / "docs/site/hooks.py").read_text(encoding="utf-8")
+    table = ast.literal_eval(
+        re.search(r"^NOT_FOR_PROGRAMS = (\{.*?^\})", source, re.MULTILINE | re.DOTALL)[1]
+    )
+    return {(kind, name) for kind, names in table.items() for name in names.split()}
+
+
+def _named_by_the_manual():
+    pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/examples/*.py")]
+    text = "".join(page.read_text(encoding="utf-8") for page in pages)
+    return set(re.findall(r"(?:[`.]|def )(\w+)", text))
+
+
+def offered(lines):
+    """Leaves out the slots and methods that neither the manual nor its reference offers.
+
+    A name without an underscore may be there for other parts of a host. Recording it would freeze it.
+    """
+    hidden, named = _hidden_by_the_reference(), _named_by_the_manual()
+
+    def is_internal(path):
+        owner, _, name = path.rpartition(".")
+        kind = pkgutil.resolve_name(owner)
+        if not inspect.isclass(kind) or name in named:
+            return False
+        if not (inspect.isroutine(member := getattr(kind, name)) or inspect.isdatadescriptor(member)):
+            return False
+        # The reference shows all fields of attrs classes, and of other classes what has a docstring.
+        shown = attrs.has(kind) or hasattr(kind, "_fields") or inspect.getdoc(member)
+        return not shown or (kind.__name__, name) in hidden
+
+    return {line for line in lines if not (line.startswith("multiraft.") and is_internal(line.split()[0]))}
+
+
 def _commands(name, command):
     yield name
     for parameter in command.params:
@@ -299,7 +339,8 @@ def main(target):
         finally:
             for n in list(store.running):
                 store.kill(n)
-        Path(f"{target}.surface").write_text("".join(f"{line}\n" for line in sorted(lines | hooks())))
+        lines = offered(lines) | hooks()
+        Path(f"{target}.surface").write_text("".join(f"{line}\n" for line in sorted(lines)))
         with tarfile.open(f"{target}.tar.xz", "w:xz") as archive:
             archive.add(".", filter=_anonymous)
 

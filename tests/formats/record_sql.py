@@ -3,6 +3,7 @@
 sql/tenants.py      the application, as the release's manual has it
 sql/0 … 2           three killed hosts with labels; their logs have entries that their databases lack
 sql/backup          their backup, taken between the two phases
+sql/computed.json   each tenant's items that came from the clock, randomness or the connection; none in 0.5
 """
 
 import json
@@ -24,8 +25,8 @@ CREATE TABLE orders (id INTEGER PRIMARY KEY AUTOINCREMENT, item TEXT UNIQUE);
 CREATE TABLE audit (id REFERENCES orders ON DELETE CASCADE, note BLOB);
 CREATE TRIGGER noted AFTER INSERT ON orders BEGIN INSERT INTO audit VALUES (new.id, zeroblob(9000)); END
 """
-REFUSED = ("random()", "CURRENT_TIMESTAMP", "last_insert_rowid()")
-"""Values that 0.5 aborts on. A replay of those entries must abort too, whatever later releases allow."""
+COMPUTED = ("random()", "CURRENT_TIMESTAMP", "last_insert_rowid()")
+"""Values that 0.5 aborts on. A replay of those entries must do what the release did, to the same value."""
 
 
 def serving(folder, *flags, directories=("0", "1", "2")):
@@ -47,10 +48,15 @@ def record():
         subprocess.run([*SERVED["MULTIRAFT"], "backup", "sql/backup", "--host", http[0]], check=True)
         time.sleep(10)  # hosts save the table
         for tenant in TENANTS:
-            for value in REFUSED:
+            for value in COMPUTED:
                 with suppress(Abort):
                     cluster.propose(tenant, f'["INSERT INTO orders (item) VALUES ({value})"]'.encode())
             order(cluster, tenant, PHASES[1])
+        items = {
+            each.decode(): cluster.query(each, ["SELECT item FROM orders ORDER BY id"]) for each in TENANTS
+        }
+        computed = {tenant: [item for [item] in rows[1:-1]] for tenant, rows in items.items()}
+        Path("sql/computed.json").write_text(json.dumps(computed))
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("release", variants(WITH_DATABASE, in_ci=["0ee34067", "eb2c5bd3"]))
+@pytest.mark.parametrize("release", variants(WITH_DATABASE, in_ci=["0ee34067", "880f6624"]))
 @pytest.mark.parametrize("older", ["client", "host"])
 def test_either_side_can_be_older(tmp_path, source, older):
     (tmp_path / "program.py").write_text(PROGRAM)

@@ -45,6 +45,7 @@ from tests.formats.record import (
     Items,
     hooks,
     machines,
+    offered,
     surface,
 )
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
@@ -139,7 +140,7 @@ async def open_store(folder, addresses):
 
 
 def test_the_fixtures_are_found():
-    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc", "e4697f86", "eb2c5bd3"} <= set(RELEASES)
+    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc", "e4697f86", "eb2c5bd3", "880f6624"} <= set(RELEASES)
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -243,6 +244,17 @@ async def test_the_public_surface_is_kept(tmp_path):
             release
         )
         assert sorted(line for line in now - then if line.partition(" requires ")[0] in then) == [], release
+
+
+def test_a_release_records_only_what_the_manual_or_its_reference_offers():
+    promised = {
+        "multiraft.Group.propose takes data",
+        "multiraft.Group.id",
+        "multiraft.Host.met",
+        "GET /ready",
+    }
+    internal = {"multiraft.Group.dirty", "multiraft.Group.set_removed", "multiraft.Group.warn takes text"}
+    assert offered(promised | internal) == promised
 
 
 @pytest.mark.parametrize("release", WITH_STAMPS)

@@ -22,7 +22,7 @@ from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
-IN_CI = ("56a5f20c", "eb2c5bd3")
+IN_CI = ("56a5f20c", "880f6624")
 """The oldest release that allows a rolling upgrade, and the latest."""
 PREFIXES = ["0", "A", "a", "n", "z"]
 COUNTERS = [b"0 load", b"z load"]

@@ -1,5 +1,6 @@
 """SQL tenants, their labels and their backups, as recorded by record_sql.py, still work."""
 
+import json
 import os
 import shutil
 from contextlib import suppress
@@ -14,6 +15,7 @@ from tests.formats.test_releases import WITH_SQL, extract
 from tests.formats.test_rolling import source  # noqa: F401 - a fixture
 from tests.processes.launcher import serve_hosts
 from tests.served.hosts import command, until, wait_ready
+from tests.tiers import variants
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing]
 INSERTS = [f"INSERT INTO t {each}" for each in ("VALUES (1, 1)", "VALUES (random(), 1)", "(v) VALUES (1)")]
@@ -25,26 +27,28 @@ def folder(request, tmp_path):
     return tmp_path / "sql"
 
 
-def check(http, phases):
+def check(http, phases, computed):
     with sync.connect_cluster(http, timeout_s=90) as cluster:
         for tenant in TENANTS:
+            items = [phases[0], *computed.get(tenant.decode(), ()), *phases[1:]]
             rows = cluster.query(tenant, ["SELECT item, note FROM orders JOIN audit USING (id) ORDER BY id"])
-            assert rows == [[phase, bytes(9000)] for phase in phases]
+            assert rows == [[item, bytes(9000)] for item in items]
             assert cluster.query(tenant, ["PRAGMA user_version"]) == [[1]]
             assert cluster.query(tenant, ["PRAGMA integrity_check"]) == [["ok"]]
-            assert order(cluster, tenant, "new") == [[len(phases) + 1]]
+            assert order(cluster, tenant, "new") == [[len(items) + 1]]
         with pytest.raises(NoSuchRange):
             cluster.query(DROPPED, ["SELECT 1"])
 
 
 def test_killed_hosts_keep_their_tenants(folder):
+    computed = folder / "computed.json"
     with serving(folder) as http:
-        check(http, PHASES)
+        check(http, PHASES, json.loads(computed.read_text()) if computed.exists() else {})
 
 
 def test_a_backup_restores(folder):
     with serving(folder, "--restore=backup", directories=["new"]) as http:
-        check(http, PHASES[:1])
+        check(http, PHASES[:1], {})
 
 
 @pytest.mark.parametrize("directory", ["0", "backup"])
@@ -53,8 +57,8 @@ def test_labels_name_the_application(folder, directory):
     assert (label.layer, label.chosen, label.factories) == (MACHINES, ["shop"], ["tenants:Tenant"])
 
 
-@pytest.mark.parametrize("release", WITH_SQL)
-def test_replicas_stay_equal_during_a_rolling_upgrade(tmp_path, source, release):  # noqa: F811, ARG001
+@pytest.mark.parametrize("release", variants(WITH_SQL, in_ci=["eb2c5bd3"]))
+def test_replicas_stay_equal_during_a_rolling_upgrade(tmp_path, source, release):  # noqa: F811
     def start(host, **env):
         host.start("--machines=tenants:Tenant", "--groups=0", peers=hosts, cwd=tmp_path, env=env)
 
@@ -79,6 +83,7 @@ def test_replicas_stay_equal_during_a_rolling_upgrade(tmp_path, source, release)
             host.stop()
             start(host)
         wait_ready(*hosts)
-        assert counts == [3, 6, 9]
+        allowed = 1 if release == "eb2c5bd3" else len(INSERTS)
+        assert counts == [3 * allowed, 6 * allowed, 9 * allowed]
         until(lambda: counts.append(write_through_each()) or counts[-1] - counts[-2] == 3 * len(INSERTS))
         assert "1 consistent" in command("check", "--no-repair", "--host", hosts[0].http)
