@@ -7,7 +7,8 @@ kindness:
   sectors. An unsynced change of size may be lost or kept. Syncing a file makes its data durable,
   not its name.
 - Of the unsynced names (made, renamed, removed) of each folder any subset survives, in any
-  combination; a rename happens as a whole or not at all. Folders themselves are durable at once.
+  combination; a rename happens as a whole or not at all.
+- A folder is such a name in its parent. If it is lost, so is all that it holds, synced or not.
 
 A write never damages bytes outside its range (as SQLite's "power-safe overwrite").
 """
@@ -115,6 +116,14 @@ class _NameChange:
     source: str | None = None
 
 
+@attrs.frozen
+class _FolderChange:
+    """The folder `path` was made, or removed."""
+
+    path: str
+    exists: bool
+
+
 class MemoryFile:
     """An open file."""
 
@@ -194,6 +203,8 @@ class MemoryFiles:
         self._durable_names: dict[str, _Node] = {}
         self._pending: list[_NameChange] = []
         self._folders = {"/"}
+        self._durable_folders = {"/"}
+        self._pending_folders: list[_FolderChange] = []
         self._locks: set[str] = set()
 
     # --- Files ------------------------------------------------------------------------------
@@ -222,6 +233,7 @@ class MemoryFiles:
         self.begin("make_folder", path)
         while path not in self._folders:
             self._folders.add(path)
+            self._pending_folders.append(_FolderChange(path, exists=True))
             path = posixpath.dirname(path)
 
     def rename(self, source: str, target: str) -> None:
@@ -238,6 +250,7 @@ class MemoryFiles:
             if self._inside(path):
                 raise OSError(errno.ENOTEMPTY, "folder is not empty", path)
             self._folders.remove(path)
+            self._pending_folders.append(_FolderChange(path, exists=False))
         elif path in self._names:
             self._change(_NameChange(path, None))
         else:
@@ -253,6 +266,9 @@ class MemoryFiles:
             else:
                 waiting.append(change)
         self._pending = waiting
+        for folder in [each for each in self._pending_folders if posixpath.dirname(each.path) == path]:
+            self._pending_folders.remove(folder)
+            self._keep_folder(folder)
 
     def lock(self, path: str) -> Callable[[], None]:
         self.begin("lock", path)
@@ -287,6 +303,11 @@ class MemoryFiles:
             if random(2):
                 _rename(self._durable_names, change)
         self._pending.clear()
+        for folder in self._pending_folders:
+            if random(2):
+                self._keep_folder(folder)
+        self._pending_folders.clear()
+        self._lose_orphans()
         fresh: dict[int, _Node] = {}
         for path, node in self._durable_names.items():
             if id(node) not in fresh:
@@ -304,9 +325,11 @@ class MemoryFiles:
     def copy(self) -> MemoryFiles:
         """Another disk with the same content, unsynced parts included, and no locks or faults."""
         twin = MemoryFiles()
-        twin._names, twin._durable_names, twin._pending, twin._folders = deepcopy(
-            (self._names, self._durable_names, self._pending, self._folders)
+        twin._names, twin._durable_names, twin._pending = deepcopy(
+            (self._names, self._durable_names, self._pending)
         )
+        twin._folders, twin._durable_folders = set(self._folders), set(self._durable_folders)
+        twin._pending_folders = list(self._pending_folders)
         return twin
 
     def read_file(self, path: str) -> bytes:
@@ -355,6 +378,23 @@ class MemoryFiles:
     def _change(self, change: _NameChange) -> None:
         _rename(self._names, change)
         self._pending.append(change)
+
+    def _keep_folder(self, change: _FolderChange) -> None:
+        if change.exists:
+            self._durable_folders.add(change.path)
+        else:
+            self._durable_folders.discard(change.path)
+
+    def _lose_orphans(self) -> None:
+        """After a crash, only that is left which can be reached from the root."""
+        reached = {"/"}
+        for path in sorted(self._durable_folders):  # parents first
+            if posixpath.dirname(path) in reached:
+                reached.add(path)
+        self._folders, self._durable_folders = reached, set(reached)
+        self._durable_names = {
+            path: node for path, node in self._durable_names.items() if posixpath.dirname(path) in reached
+        }
 
     def _inside(self, folder: str) -> set[str]:
         paths = (*self._names, *self._folders)

@@ -129,7 +129,7 @@ def _back_up(files: Files, folder: str, sequences: list[int]) -> str:
     if not newest or not _is_part(files, folder, target, sequences):
         target = f"{folder}/{BACKUP_PREFIX}{newest + 1}"
         files.make_folder(target)
-        files.sync_folder(folder)
+    files.sync_folder(folder)  # also for an unfinished one, whose maker may have died before this
     present = set(files.list(target))
     for sequence in sequences:
         name = segment_name(sequence)
@@ -144,6 +144,7 @@ def _save_states(files: Files, data_dir: str, found: Salvage) -> str | None:
     if not groups:
         return None
     store = SnapshotFiles(files, f"{data_dir}/salvaged")
+    files.sync_folder(f"{data_dir}/salvaged")  # a repair that was killed may have left it unsynced
     files.sync_folder(data_dir)
     for group in groups:
         point, state = found.suffix.shelf.state(group, *found.states[group])

@@ -8,6 +8,7 @@ import random
 import shutil
 import sqlite3
 from contextlib import closing, suppress
+from pathlib import PurePath
 
 import attrs
 import cbor2
@@ -77,7 +78,8 @@ def in_memory(folder):
             with closing(files.open(path, create=True)) as file:
                 file.write(0, data)
                 file.sync()
-            files.sync_folder(os.path.dirname(path))
+            for above in PurePath(path).parents:
+                files.sync_folder(str(above))
     return files
 
 

@@ -20,6 +20,7 @@ from tests.host.helpers import config, journals, until
 def files() -> MemoryFiles:
     made = MemoryFiles()
     made.make_folder("/d")
+    made.sync_folder("/")
     return made
 
 

@@ -21,6 +21,7 @@ from multiraft.storage.memory import MemoryFiles
 def test_who_left_is_remembered_over_a_power_cut() -> None:
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     departed = Tombstones(files, "/d")
     departed.add(7, 1)
     departed.add(7, 2)
@@ -34,6 +35,7 @@ def test_who_left_is_remembered_over_a_power_cut() -> None:
 def test_what_a_group_was_taken_into_is_remembered() -> None:
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     merged = Merged(7, 5, 40, 2)
     Tombstones(files, "/d").merge(8, merged)
     again = Tombstones(files, "/d")
@@ -61,6 +63,7 @@ def test_what_a_group_was_taken_into_is_remembered() -> None:
 def test_a_damaged_file_is_named(data: bytes) -> None:
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     file = files.open("/d/departed.json", create=True)
     file.write(0, data)
     file.close()
@@ -71,6 +74,7 @@ def test_a_damaged_file_is_named(data: bytes) -> None:
 def test_a_file_of_a_later_version_is_left_to_that() -> None:
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     replace_file(files, "/d", "departed.json", b'{"format": 4}\n')
     with pytest.raises(StorageFailed, match=r"departed\.json has format 4"):
         Tombstones(files, "/d")
@@ -79,6 +83,7 @@ def test_a_file_of_a_later_version_is_left_to_that() -> None:
 def test_a_file_of_the_first_format_goes_on() -> None:
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     data = b'{"format": 1, "members": {"7": [1, 2], "8": [2]}, "merged": {"8": [7, 5, 40, 2]}}'
     replace_file(files, "/d", "departed.json", data)
     Tombstones(files, "/d").add(9, 1)
@@ -91,6 +96,7 @@ def test_a_file_of_the_second_format_goes_on() -> None:
     """All that it has is kept for good: nobody knows any more which of it lists may name."""
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     replace_file(files, "/d", "departed.json", b'{"format": 2}\n[7, 1]\n[8, 7, 5, 40, 2]\n')
     Tombstones(files, "/d").add(9, 1, listed=False)
     again = Tombstones(files, "/d")
@@ -105,6 +111,7 @@ def test_the_oldest_are_forgotten_once_they_are_many_and_nothing_brings_them_bac
     monkeypatch.setattr(tombstones, "PASSING_MAX", 4)
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     departed = Tombstones(files, "/d")
     departed.add(1, 1)
     departed.merge(2, Merged(1, 5, 40, 1))
@@ -127,6 +134,7 @@ def test_a_power_cut_loses_at_most_who_was_just_being_noted() -> None:
     """At each byte of a line, and with the line's first bytes lost."""
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     departed = Tombstones(files, "/d")
     departed.add(7, 1)
     before = read_file(files, "/d/departed.json") or b""
@@ -147,6 +155,7 @@ def test_a_power_cut_loses_at_most_who_was_just_being_noted() -> None:
 def test_who_could_not_be_noted_may_be_noted_again() -> None:
     files = MemoryFiles()
     files.make_folder("/d")
+    files.sync_folder("/")
     departed = Tombstones(files, "/d")
     departed.add(7, 1)
     files.fault = lambda operation, _: OSError(errno.ENOSPC, "full") if operation == "sync" else None

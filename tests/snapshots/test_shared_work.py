@@ -223,6 +223,8 @@ def test_a_batch_is_durable_when_it_returns_and_one_failure_spares_the_others():
 
     for seed in range(20):
         files = MemoryFiles()
+        files.make_folder("/data")
+        files.sync_folder("/")
         states = [CapturedState(n, 0, point(5), failing() if n == 2 else [b"%d" % n]) for n in (1, 2, 3)]
         first, error, third = SnapshotFiles(files, "/data").write_for_budget(states)
         assert error.errno == errno.EIO

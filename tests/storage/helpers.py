@@ -13,6 +13,7 @@ from multiraft.interfaces import Files, GroupLog, WriteBatch
 from multiraft.messages import ConfState, EntryKind, HardState, Run, Snapshot
 from multiraft.storage.files import storage_error
 from multiraft.storage.inspect import Problem, inspect_log
+from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.store import Store, open_store
 from multiraft.storage.writer import InlineWriter, Work, WriterFactory
 
@@ -254,6 +255,25 @@ class Workload:
         lower = self.random.randint(max(known.base[0], durable.base[0]), index)
         batch.compact(group, snapshot, lower)
         known.compact(snapshot, lower)
+
+
+def tree(files: MemoryFiles, folder: str = DATA) -> dict[str, bytes | None]:
+    """Every path under `folder`, with its bytes; None for a folder."""
+    found: dict[str, bytes | None] = {}
+    for path in (f"{folder}/{name}" for name in files.list(folder)):
+        try:
+            found |= {path: None, **tree(files, path)}
+        except NotADirectoryError:
+            found[path] = files.read_file(path)
+    return found
+
+
+def killed_at_each_operation(files: MemoryFiles, step: Callable[[MemoryFiles], object]) -> list[MemoryFiles]:
+    """Copies of the disk on which a process ran `step`, and died before each of its operations in turn."""
+    disk, copies = files.copy(), list[MemoryFiles]()
+    disk.fault = lambda *_: copies.append(disk.copy())
+    step(disk)
+    return copies
 
 
 def verify_log(files: Files, data_dir: str) -> list[Problem]:

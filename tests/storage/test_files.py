@@ -239,6 +239,7 @@ def disk_with(data: bytes, folder: str = "/d", name: str = "a") -> MemoryFiles:
     file.sync()
     file.close()
     files.sync_folder(folder)
+    files.sync_folder("/")
     return files
 
 
@@ -269,6 +270,30 @@ def test_of_unsynced_names_any_set_survives() -> None:
         files.crash(random.Random(seed).randrange)
         seen.add(tuple(files.list("/d")))
     assert seen == {("a",), ("b",), ("a", "c"), ("b", "c")}
+
+
+def test_a_folder_whose_parent_was_not_synced_may_be_lost_with_all_that_it_holds() -> None:
+    seen = set()
+    for seed in range(100):
+        files = disk_with(b"x")
+        files.make_folder("/d/outer/inner")
+        files.open("/d/outer/inner/file", create=True)
+        files.sync_folder("/d/outer/inner")
+        files = files.copy()
+        files.crash(random.Random(seed).randrange)
+        seen.add(tuple(map(files.exists, ("/d/outer", "/d/outer/inner", "/d/outer/inner/file"))))
+    assert seen == {(False, False, False), (True, False, False), (True, True, True)}
+
+
+@pytest.mark.parametrize("is_synced", [False, True])
+def test_a_removed_folder_may_come_back_until_its_parent_is_synced(is_synced: bool) -> None:
+    files = disk_with(b"x")
+    files.remove("/d/a")
+    files.remove("/d")
+    if is_synced:
+        files.sync_folder("/")
+    files.crash(lambda _: 0)
+    assert files.exists("/d") == files.exists("/d/a") == (not is_synced)
 
 
 def test_a_name_without_its_data_reads_as_it_was_synced() -> None:

@@ -22,6 +22,7 @@ FOLDER = f"{DATA}/snapshots/7"
 
 def on(files: MemoryFiles) -> SnapshotFiles:
     files.make_folder(DATA)
+    files.sync_folder("/")
     return SnapshotFiles(files, DATA)
 
 
