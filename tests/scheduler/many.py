@@ -171,6 +171,21 @@ class Hosts:
         self.schedulers.append(self._scheduler(len(self._doors), self._doors[-1]))
         self.registries[self.schedulers[-1]].load_groups()
 
+    def stop(self, place: int) -> None:
+        """Close a host. It stays in `schedulers`, and does nothing until `start`."""
+        self._close(place)
+
+    def start(self, place: int) -> None:
+        """Open a stopped host again."""
+        self._epoch += 1
+        self.schedulers[place] = self._scheduler(place + 1, self._doors[place])
+        self._closers[place] = self._closers.pop()
+        self.registries[self.schedulers[place]].load_groups()
+
+    def delay(self, seconds: float) -> None:
+        """From now on every frame takes so long."""
+        self._network.fate = lambda _: (seconds,)
+
     def isolate_last(self, isolated: bool = True) -> None:
         """Carry nothing to and from the last host; or again."""
         change = self._network.cut if isolated else self._network.heal
@@ -229,7 +244,7 @@ class Hosts:
             for scheduler in self.schedulers:
                 for executor in self._executors:
                     executor.run()
-                self._woken |= scheduler.run_pass()
+                self._woken |= not scheduler.closing and scheduler.run_pass()
             self._pump.run_for(0.0)
 
     def deliver(self) -> None:

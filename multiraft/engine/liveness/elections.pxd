@@ -16,11 +16,11 @@ cdef class Elections:
     cdef public Sender _sender
     cdef public Steps _steps
     cdef public dict _standing, _strays
-    cdef public list _line
-    cdef public object _election_ticks, _random, _new
-    cdef public set _waiting
+    cdef public object _election_ticks, _new, _line, _giving_way
+    cdef public set _waiting, _needed
 
     cpdef timed_out(self, Replica group)
+    cpdef asked(self, Replica group, request)
     cpdef leader_changed(self, Replica group)
     @cython.locals(group=Replica)
     cpdef admit(self)

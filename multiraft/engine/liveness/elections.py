@@ -10,7 +10,10 @@ and a place is given up after two of them, so nobody waits for ever behind group
 is drawn by lot: timers run out in much the same order on all hosts, and if that were the order of their
 turns, all hosts would stand for the same groups and split the votes. Where many groups lost their leader,
 chance would still have some members meet: so for each group one of the members that are left stands first,
-and the others give it time.
+and the others give it time (giving_way.py).
+
+A group is *urgent* if a call waits for its leader, or if a candidate that lacks entries has asked for a vote
+here: that one cannot win, and may have the call. Urgent groups pass the others in line.
 
 Places also keep the work small enough to look after: whoever stands is asked for again when a
 link comes up, or after half an election timeout, because requests that a link would not take,
@@ -19,14 +22,16 @@ or that came before the other host had the group, are lost.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
+from multiraft.engine.liveness.giving_way import GivingWay, turn_among_heard
 from multiraft.engine.liveness.leader_balance import first_voter, next_leader, next_leaders
+from multiraft.engine.liveness.line import Line
 from multiraft.engine.liveness.steps import Steps
 from multiraft.engine.peers.peer import Peer, pieces_of
 from multiraft.engine.peers.sender import Sender
@@ -80,18 +85,26 @@ class Elections:
         self._host = host
         self._sender = sender
         self._election_ticks = host.config.election_ticks
-        self._random = random
         self._steps = steps
         self._inbox = inbox
         self._standing: dict[Group, int] = {}
         """Groups that have a place, and the tick at which each got it."""
-        self._new: deque[Group] = deque()
+        self._new: OrderedDict[Group, None] = OrderedDict()
         """Groups that were just made and whose member here is to lead. They stand first."""
-        self._line: list[Group] = []
-        """Groups whose timer has run out, in no order."""
+        self._line = Line(random)
+        """Groups whose timer has run out."""
         self._waiting: set[Group] = set()
         """Both of these."""
+        self._giving_way = GivingWay(host, sender, random)
+        """Groups that join the line later. None of them is in `_waiting`."""
+        self._needed: set[Group] = set()
+        """Groups that have refused a candidate for its log, and have neither stood nor got a leader since."""
         self._strays: dict[GroupId, tuple[Hello, Envelope]] = {}
+
+    @property
+    def is_giving_way(self) -> bool:
+        """Whether any member here waits for another one to stand."""
+        return bool(self._giving_way.waits)
 
     # --- in line -------------------------------------------------------------------------------
 
@@ -100,18 +113,62 @@ class Elections:
 
         True: it waits in line, and is woken when it is its turn. False: it has a place, or may not stand.
         """
-        if group in self._waiting:
+        if group in self._waiting or group in self._giving_way.waits:
             return True
         if group.removed is not None:
             return False  # by its own configuration it might stand, but others may need its vote: removal.py
         if group.raft.is_learner or group.member_id not in group.raft.progress:
             self._looks_for_leader(group)
             return False
-        if group in self._standing or not group.raft.promotable or self._gives_way(group):
+        if group in self._standing or not group.raft.promotable:
             return False
-        self._waiting.add(group)
-        self._line.append(group)
+        if self._gives_way(group):
+            # This is twice as long as the other needs if all goes well. Standing too early would spoil its
+            # election.
+            least = 2 * self._election_ticks + self._election_ticks // 2
+            self._giving_way.begin(group, least, _ticks_for(2 * len(self._line)))
+        else:
+            self._join_line(group)
         return True
+
+    def _join_line(self, group: Group) -> None:
+        self._waiting.add(group)
+        self._line.add(group, group in self._needed or bool(group.proposals or group.reads))
+
+    def wanted(self, group: Group) -> None:
+        """A call waits here, and the group's leader is not heard."""
+        if group in self._giving_way.waits:
+            self._giving_way.called(group)
+        elif group in self._waiting:
+            self._line.hurry(group)
+
+    def asked(self, group: Group, request: Message) -> None:
+        """Another member has asked for a vote or pre-vote, and the core has answered."""
+        raft, wait = group.raft, self._giving_way.waits.get(group)
+        if raft.log.up_to_date(request.index, request.log_term):
+            if wait is not None:
+                self._giving_way.answered(group)
+            return
+        is_led = group.attached_to is not None or raft.role is RaftRole.LEADER
+        if is_led or group in self._needed or group in self._standing or group in self._new:
+            return
+        self._needed.add(group)
+        if group in self._waiting or (wait is not None and not wait.is_answered):
+            self._waiting.discard(group)
+            self._line.discard(group)
+            if ticks := _ticks_after_refusal(group, request.sender):
+                self._giving_way.begin(group, ticks)
+            else:
+                self._giving_way.end(group)
+                self._end_wait(group)
+                self.admit()
+
+    def _end_wait(self, group: Group) -> None:
+        """A member gives way no longer. It joins the line now, or when its timer runs out."""
+        if group.removed is None and group.raft.promotable:
+            self._join_line(group)
+        else:
+            self._host.wake(group)  # so that `timed_out` sees it again
 
     def _looks_for_leader(self, group: Group) -> None:
         """A learner hears no leader, or a member that has no state yet. It may not stand, but it does not
@@ -135,28 +192,24 @@ class Elections:
 
         When a host that led thousands of groups dies, all others notice at once. If they stood for its
         groups in any order, two would often stand for the same one and split its votes, for another timeout.
-        A member gives way once for each leader: its timer is then longer than a usual one can be.
         """
         raft = group.raft
-        usual_max = 2 * self._election_ticks
-        crowd = len(self._standing) + len(self._waiting)
-        if raft.election_timeout >= usual_max:
+        if _stands(group) or group in self._needed:
             return False
-        if crowd >= CROWD and raft.leader:
-            if next_leader(group, raft.leader) == group.member_id:
-                return False
-        elif not self._host.delay_s or group.member_id in next_leaders(group, raft.leader):
-            return False
-        # This is twice as long as the other needs if all goes well. Standing too early would spoil its
-        # election.
-        raft.election_timeout += usual_max + self._patience(2 * len(self._line))
-        return True
+        if len(self._standing) + len(self._waiting) >= CROWD and raft.leader:
+            return next_leader(group, raft.leader) != group.member_id
+        return bool(self._host.delay_s) and group.member_id not in next_leaders(group, raft.leader)
 
     def leader_changed(self, group: Group) -> None:
         """The group's leader or role has changed: if it stands no more, another group may.
 
         One that stands on its leader's order has waited for no place. It gets one, to be looked after.
         """
+        if group.raft.leader:
+            self._needed.discard(group)
+            if self._giving_way.waits and (group in self._giving_way.waits or group in self._standing):
+                self._giving_way.end(group)
+                self._giving_way.expect_elections()
         if _stands(group):
             if group.raft.is_ordered:
                 self._standing[group] = self._host.ticks
@@ -167,9 +220,11 @@ class Elections:
     def forget(self, group: Group) -> None:
         """The group has left this host. The next tick gives its place to another."""
         self._standing.pop(group, None)
-        if group in self._waiting:
-            self._waiting.remove(group)
-            (self._new if group in self._new else self._line).remove(group)
+        self._giving_way.end(group)
+        self._needed.discard(group)
+        self._line.discard(group)
+        self._new.pop(group, None)
+        self._waiting.discard(group)
 
     def tick(self) -> None:
         """A tick has been counted: take back places that were held for too long, and give free ones to
@@ -181,6 +236,8 @@ class Elections:
                 del self._standing[group]
             elif age == half or (age < half and age in RETRY_TICKS):
                 self._ask_again(group, None)
+        for group in self._giving_way.tick():
+            self._end_wait(group)
         self.admit()
 
     def admit(self) -> None:
@@ -190,7 +247,7 @@ class Elections:
         places = PLACES_BEHIND if self._host.behind else PLACES
         while self._waiting and len(self._standing) < places:
             new = bool(self._new)
-            group = self._new.popleft() if new else self._draw()
+            group = self._new.popitem(last=False)[0] if new else self._line.draw()
             self._waiting.discard(group)
             if group.failed is not None or group.raft.role is RaftRole.LEADER:
                 continue
@@ -198,6 +255,7 @@ class Elections:
             if group.attached_to is not None or (group.raft.leader if new else not timer_is_out(group)):
                 continue  # a leader or another candidate was heard meanwhile
             self._standing[group] = self._host.ticks
+            self._needed.discard(group)
             if new and group.raft.term == 1 and len(self._standing) >= CROWD:
                 # Every leader has a later term than the first, so even without a pre-vote this deposes none.
                 start_campaign(group.raft, Campaign.ELECTION)
@@ -205,18 +263,17 @@ class Elections:
                 group.raft.time_out()
             self._steps.moved(group)
 
-    def _draw(self) -> Group:
-        line = self._line
-        number = self._random(len(line))
-        line[number], line[-1] = line[-1], line[number]
-        return line.pop()
-
     # --- starting ------------------------------------------------------------------------------
 
-    def _patience(self, before: int) -> int:
-        """Ticks beyond a usual election timeout that others wait for the member whose turn it is, if `before`
-        groups come first."""
-        return self._election_ticks // 2 + _ticks_for(before)
+    def _stand_later(self, group: Group, ticks: int, before: int) -> None:
+        """It is another member's turn, on whose host `before` groups may come first. Wait for `ticks` beyond
+        the election timeout, and for those elections."""
+        raft = group.raft
+        raft.election_timeout += ticks
+        # The timer itself stays short. It is drawn once per term, and would delay the next failover too.
+        more = _ticks_for(before)
+        if more and raft.promotable and group not in self._waiting and group not in self._needed:
+            self._giving_way.begin(group, raft.election_timeout - 1 - raft.election_elapsed, more)
 
     def created(self, groups: Iterable[Group], *, stands: bool | None = None) -> None:
         """New groups: of each, one member stands at once, a different one from group to group.
@@ -226,13 +283,13 @@ class Elections:
 
         `stands`: whether those here do, where that is known otherwise.
         """
-        patience = self._patience(len(self._new))
+        before = len(self._new)
         for group in groups:
             if first_voter(group) == group.member_id if stands is None else stands:
                 self._waiting.add(group)
-                self._new.append(group)
+                self._new[group] = None
             else:
-                group.raft.election_timeout += patience
+                self._stand_later(group, self._election_ticks // 2, before)
             stray = self._strays.pop(group.id, None)
             if stray is not None:
                 peer, envelope = stray
@@ -242,9 +299,7 @@ class Elections:
 
     def restarted(self, groups: list[Group]) -> None:
         """Groups found in the log. If all hosts have just started, the same spread: the member
-        whose turn it is has a short election timeout, the others one that is longer the more
-        groups have to be elected before it would be theirs to try."""
-        patience = self._patience(len(groups) // 3)
+        whose turn it is has a short election timeout, and the others give it time."""
         for group in groups:
             first = first_voter(group)
             if first == group.member_id:
@@ -252,7 +307,7 @@ class Elections:
                 # `quiet_ticks`): while a group waits in line its core is not ticked.
                 group.raft.election_timeout = max(self._election_ticks, group.raft.quiet_ticks) + 1
             elif first is not None:
-                group.raft.election_timeout += patience
+                self._stand_later(group, self._election_ticks // 2, len(groups) // 3)
 
     # --- a host that led groups has ended --------------------------------------------------------
 
@@ -288,7 +343,7 @@ class Elections:
         Args:
             lost: How many have.
         """
-        soon, more = max(SOON_TICKS, self._host.config.heartbeat_ticks + 2), _ticks_for(lost)
+        soon = max(SOON_TICKS, self._host.config.heartbeat_ticks + 2)
         for group_id in piece:
             group = self._host.groups.get(group_id)
             if group is None or not _is_led(group, peer):
@@ -300,14 +355,17 @@ class Elections:
             if next_leader(group, leader) == group.member_id:
                 stands_at = raft.election_elapsed + max(soon, raft.quiet_ticks + 1)
                 raft.election_timeout = min(raft.election_timeout, stands_at)
+                self._giving_way.end(group)
             else:
-                raft.election_timeout = min(raft.election_timeout, 2 * self._election_ticks) + more
+                raft.election_timeout = min(raft.election_timeout, 2 * self._election_ticks)
+                self._stand_later(group, 0, lost)
             self._steps.moved(group)
 
     # --- what gets lost ------------------------------------------------------------------------
 
     def reached(self, address: str) -> None:
         """The liveness lane to `address` is open (again): what was asked there may be lost."""
+        self._giving_way.expect_elections(2)  # a host that has just started stands after a timeout
         for group in self._standing:
             for member, peer in group.routes.items():
                 if peer.address == address:
@@ -336,8 +394,15 @@ def timer_is_out(group: Group) -> bool:
 
 
 def _ticks_for(groups: int) -> int:
-    """How long it takes until so many have a leader."""
+    """How long it takes at most until so many have a leader."""
     return groups // (PLACES // 4)
+
+
+def _ticks_after_refusal(group: Group, candidate: MemberId) -> int:
+    """When to stand after refusing `candidate`. Other voters may have done the same at the same moment, or
+    may yet elect it, so they stand one after the other."""
+    others = {*group.raft.tracker.config.voters} - {candidate, group.member_id}
+    return SOON_TICKS * (1 + turn_among_heard(group, candidate)) if any(map(group.hears, others)) else 0
 
 
 def _is_led(group: Group | None, peer: Peer) -> bool:

@@ -41,6 +41,7 @@ from multiraft.messages import (
 )
 
 _COMMIT, _PROP = MessageType.COMMIT, MessageType.PROP
+_VOTE, _PRE_VOTE = MessageType.VOTE, MessageType.PRE_VOTE
 
 
 @dataclass(eq=False, repr=False)
@@ -105,6 +106,8 @@ class Dispatcher:
                     continue
                 if self._steps.hear(peer, group, message):
                     self._hear_request(group, message)
+                elif (message.type is _PRE_VOTE or message.type is _VOTE) and group.failed is None:
+                    self._elections.asked(group, message)
             elif type(message) is Disowned:
                 self._bindings.disowned(peer, group, message)
             elif type(message) is Removal:

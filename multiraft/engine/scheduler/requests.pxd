@@ -20,7 +20,7 @@ cdef class Requests:
     cdef public HostState _host
     cdef public Sender _sender
     cdef public bint crowded
-    cdef public object _results
+    cdef public object _results, _elections
     cdef public dict _waiting, held_back, deferred, _handed_over, _waiting_for_batch
     cdef public int64_t proposed_runs
     cdef public list queries, waiting_for_log

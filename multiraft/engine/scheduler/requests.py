@@ -17,6 +17,7 @@ from multiraft.engine.groups.guard import caught
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.groups.members import UNDER_WAY
 from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED, Waiter, listens
+from multiraft.engine.liveness.elections import Elections
 from multiraft.engine.membership.failures import Failures
 from multiraft.engine.membership.splits import Splits
 from multiraft.engine.membership.staging import Staging
@@ -69,11 +70,13 @@ class Requests:
         staging: Staging,
         questions: Questions,
         results: Results,
+        elections: Elections,
         own: Hello,
     ) -> None:
         self._host = host
         self._failures = Failures(host, questions)
         self._results = results
+        self._elections = elections
         self._splits = splits
         self._staging = staging
         self._config = host.config
@@ -156,6 +159,8 @@ class Requests:
         """`room` is given if the group has waited for admission."""
         raft, table = group.raft, group.proposals
         leads = raft.role is _LEADER
+        if not leads and group.attached_to is None:
+            self._elections.wanted(group)
         if not raft.leader or (leads and raft.lead_transferee):
             # There is no leader to propose to; `tick` gives up after `leader_wait_s`.
             self._wait(group)
@@ -288,6 +293,8 @@ class Requests:
         return verdict
 
     def ask(self, group: Group) -> None:
+        if group.raft.role is not _LEADER and group.attached_to is None:
+            self._elections.wanted(group)
         if not group.raft.leader or group.frozen:
             self._wait(group)
             return

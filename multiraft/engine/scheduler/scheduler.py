@@ -163,7 +163,7 @@ class Scheduler(HostState):
         )
         fast_path = FastPath(self, sender, log, committed, bindings, attachments, steps)
         requests = self._requests = Requests(
-            self, sender, fast_path, splits, staging, questions, results, own
+            self, sender, fast_path, splits, staging, questions, results, elections, own
         )
         self._ready = ReadyHandler(
             self, ticker, log, committed, sender, routes, attachments, steps, elections, balance, staging,
@@ -256,7 +256,7 @@ class Scheduler(HostState):
         self._plan.took(self.clock.now() - started, len(self.groups))
         # Work that asked for a pass during this one is done, or `_has_more` sees it.
         self._pass_is_due = False
-        self._still = not (self.awake or self._quiescence.due)
+        self._still = not (self.awake or self._quiescence.due or self.elections.is_giving_way)
         return self._has_more(started)
 
     def _make_calls(self, deadline: float) -> None:
