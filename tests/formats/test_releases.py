@@ -40,6 +40,7 @@ from tests.formats.record import (
     EXPIRES_MS,
     ITEMS,
     KEYS,
+    ROOT,
     SMALL,
     SURFACE_PATHS,
     Items,
@@ -53,7 +54,7 @@ from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 pytestmark = pytest.mark.slow
 
 FIXTURES = Path(__file__).with_name("releases")
-FIRST = "4801187"
+FIRST, LATEST = "4801187", "880f6624"
 RELEASES = sorted(path.stem for path in FIXTURES.glob("*.surface"))
 WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
 WITH_DATABASE = [each for each in WITH_CLUSTERS if each != "56a5f20c"]
@@ -141,6 +142,13 @@ async def open_store(folder, addresses):
 
 def test_the_fixtures_are_found():
     assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc", "e4697f86", "eb2c5bd3", "880f6624"} <= set(RELEASES)
+
+
+def test_the_latest_release_is_the_last_in_the_upgrade_guide():
+    """Rolling upgrades start from it, and hosts go back to it."""
+    guide = (ROOT / "docs/upgrading.md").read_text(encoding="utf-8")
+    listed = re.findall(r"^\| [^|]+ \| ([0-9a-f]{7,8}) \|", guide, re.MULTILINE)
+    assert (sorted(listed), listed[-1]) == (RELEASES, LATEST)
 
 
 @pytest.mark.parametrize("release", RELEASES)

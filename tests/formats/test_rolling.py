@@ -16,13 +16,13 @@ import redis
 
 from multiraft import sync
 from tests.cli.helpers import multiraft
-from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
+from tests.formats.test_releases import LATEST, WITH_CLUSTERS, WITH_DATABASE
 from tests.processes.launcher import ServeHost
 from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
-IN_CI = ("56a5f20c", "880f6624")
+IN_CI = ("56a5f20c", LATEST)
 """The oldest release that allows a rolling upgrade, and the latest."""
 PREFIXES = ["0", "A", "a", "n", "z"]
 COUNTERS = [b"0 load", b"z load"]
