@@ -1,6 +1,7 @@
 """Is an old host as quick and small as a new one, and what does it cost to lose one?
 
     python bench/bench_aging.py [--groups 5000] [--age 10000000] [--seconds 15] [--runs 1] [--record]
+    python bench/bench_aging.py --durable-mib 1024 [--runs 1] [--record]
 
 The hosts, load and aging of `multiraft bench --age`, on one cluster that goes through four states:
 
@@ -11,6 +12,13 @@ catching up  from its start, under load, until all of its groups answer
 
 rss_mib      of the largest host at the end of the state
 answer_s     from the start of the killed host until each of its groups has answered a linearizable read
+
+--durable-mib measures another cluster instead: 64 groups whose durable states have that size in all, and a
+log's budget of a sixteenth of it. While a host is down, 4 groups write four times the budget, and the others
+8 small entries each. Then the load stops, and the host returns.
+
+snapshots_mib  of the snapshots that it installs until each of its groups has answered
+entries_mib    of all messages that the other hosts send it meanwhile; nearly all of that is entries
 """
 
 from __future__ import annotations
@@ -24,18 +32,26 @@ from time import perf_counter
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from bench.durable_host import BUSY_GROUPS
 from bench.hosts import MEMBERS, wait_all_led
 from bench.measure import Bench, Figures, Row, arguments
 from multiraft.cli.deadline import deadline
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.lab.aging import age
-from multiraft.cli.lab.hosts import Hosts
+from multiraft.cli.lab.hosts import Hosts, open_hosts
 from multiraft.cli.lab.run import Plan, check_applied, patience_s, prepare, start_load, summary
 from multiraft.cli.output import progress
 from multiraft.errors import MultiraftError
 
 INFLIGHT = 1024
 WARMUP_S = 2.0
+
+MIB = 1 << 20
+DURABLE_GROUPS = 64
+BUSY_PAYLOAD = 32 << 10
+BUDGETS_MISSED = 4
+DURABLE_MIB_MIN = 16
+"""With less, a segment of the log would hardly hold a busy group's entry."""
 
 
 async def under_load(
@@ -93,16 +109,61 @@ async def once(plan: Plan) -> list[tuple[Row, Figures]]:
     return [({"groups": plan.groups, "age": plan.age, "state": name}, each) for name, each in states.items()]
 
 
+async def durable_return(states_mib: int) -> list[tuple[Row, Figures]]:
+    budget = states_mib * MIB // 16
+    settings = {"max_log_bytes": budget, "segment_bytes": budget // 16}
+    plan = Plan("write", MEMBERS, DURABLE_GROUPS, BUSY_PAYLOAD, 0, 0, 0, settings)
+    first = {"mode": plan.mode, "payload": plan.payload, "settings": settings}
+    state_bytes, patience = states_mib * MIB // plan.groups, patience_s(plan.groups) + states_mib / 10
+
+    async def write_one_budget() -> int:
+        led = [each["led"] for each in await hosts.ask("leaders")]
+        busy = [[group for group in own if group <= BUSY_GROUPS] for own in led]
+        await age(hosts, 2 * plan.groups, plan.groups, led, patience, shown)
+        await age(hosts, budget // plan.payload, BUSY_GROUPS, busy, patience, shown)
+        return 2 * plan.groups + budget // plan.payload
+
+    async def copied(name: str) -> int:
+        return sum(each[name] for each in await hosts.ask("copied", to=hosts.addresses[-1]))
+
+    async with open_hosts(None, "bench.durable_host", [str(state_bytes)], **first) as hosts:
+        with progress() as shown, deadline(4 * patience, "a host to return to durable states"):
+            await hosts.start(plan.hosts)
+            await prepare(plan, hosts, shown)
+            writes = await write_one_budget()
+            await hosts.wait_last_caught_up()
+            await hosts.children[-1].kill()
+            await wait_all_led(hosts, plan.groups)
+            for _ in range(BUDGETS_MISSED):
+                writes += await write_one_budget()
+            sent, restored, began = await copied("sent"), await copied("restored"), perf_counter()
+            await hosts.restart_last()
+            await hosts.wait_last_caught_up()
+            figures = {
+                "answer_s": perf_counter() - began,
+                "snapshots_mib": (await copied("restored") - restored) / MIB,
+                "entries_mib": (await copied("sent") - sent) / MIB,
+            }
+        await check_applied(plan, hosts, writes)
+    return [({"state": "durable return", "states_mib": states_mib}, figures)]
+
+
 def main() -> None:
     parser = arguments(__doc__, runs=1, seconds=15)
     parser.add_argument("--groups", type=int, default=5000, help="default: 5000")
     parser.add_argument("--age", type=int, default=10_000_000, help="writes; default: 10000000")
+    parser.add_argument(
+        "--durable-mib", type=int, help="measure only a return to durable states of this size"
+    )
     options = parser.parse_args()
+    if options.durable_mib is not None and options.durable_mib < DURABLE_MIB_MIN:
+        parser.error(f"--durable-mib must be at least {DURABLE_MIB_MIN}")
     plan = Plan(
         "write", MEMBERS, options.groups, 16, INFLIGHT, options.seconds, WARMUP_S, {}, age=options.age
     )
+    run = partial(durable_return, options.durable_mib) if options.durable_mib else partial(once, plan)
     try:
-        Bench("aging", options).measure_parts(lambda: run_async(partial(once, plan)))
+        Bench("aging", options).measure_parts(lambda: run_async(run))
     except MultiraftError as error:
         sys.exit(f"not measured: {error}")
 

@@ -45,6 +45,8 @@ def commands(question: str, quick: bool, groups_max: int) -> list[list[str]]:
         made += ["--groups", *(str(each) for each in (10, 100, 1_000, 10_000) if each <= groups_max)]
     if question == "many":
         made += ["--groups", str(min(100_000, groups_max))]
+    if question == "aging":
+        return [made, [*script, "--durable-mib", "64" if quick else "1024"]]
     if question == "large":
         return [made, [*script, "--megabytes", "20", "--groups", "1000", "--steps", "backup"]]
     return [made]

@@ -19,17 +19,19 @@ Line = dict[str, Any]
 
 def newest(question: str) -> list[Line]:
     """What was recorded last for each row, in the order in which the rows came first."""
-    if question in ("postgres", "contention", "scaling", "aging", "etcd", "scaleout", "sql"):
-        return last_run(question)
+    if question == "aging":  # the durable row has a cluster and a run of its own
+        durable = [line for line in recorded(question) if "states_mib" in line["row"]]
+        return last_run([line for line in recorded(question) if line not in durable]) + last_run(durable)
+    if question in ("postgres", "contention", "scaling", "etcd", "scaleout", "sql"):
+        return last_run(recorded(question))
     found: dict[str, Line] = {}
     for line in recorded(question):
         found[json.dumps(line["row"], sort_keys=True)] = line
     return list(found.values())
 
 
-def last_run(question: str) -> list[Line]:
+def last_run(lines: Sequence[Line]) -> list[Line]:
     """What was recorded last, where rows are compared: the machine's speed varies by the minute."""
-    lines = recorded(question)
     return [line for line in lines if line["at"] == lines[-1]["at"]]
 
 
@@ -175,16 +177,23 @@ def scaling(lines: Sequence[Line]) -> str:
 
 
 def aging(lines: Sequence[Line]) -> str:
-    return columns(
-        lines,
-        "{groups:,} groups, aged by {age:,} writes".format_map(lines[0]["row"]),
-        "{state}",
-        per_second="writes/s",
-        p99_ms="p99, ms",
-        rss_mib="memory, MiB",
-        log_mib="log, MiB",
-        answer_s="restart, s",
-    )
+    heads = {
+        "per_second": "writes/s",
+        "p99_ms": "p99, ms",
+        "rss_mib": "memory, MiB",
+        "log_mib": "log, MiB",
+        "answer_s": "restart, s",
+        "snapshots_mib": "snapshots sent, MiB",
+        "entries_mib": "entries sent, MiB",
+    }
+    heads = {name: head for name, head in heads.items() if any(name in line["figures"] for line in lines)}
+    first = lines[0]["row"]
+    title = "{groups:,} groups, aged by {age:,} writes".format_map(first) if "age" in first else "state"
+    rows = []
+    for line in lines:
+        label = "return to {states_mib:,} MiB of durable states" if "states_mib" in line["row"] else "{state}"
+        rows.append([label.format_map(line["row"]), *(spread(line, name) for name in heads)])
+    return table([title, *heads.values()], rows)
 
 
 def rate(lines: Sequence[Line]) -> str:

@@ -156,6 +156,22 @@ def test_the_headline_for_many_groups_is_the_aged_row_of_a_real_run(monkeypatch)
     assert speed().splitlines()[2:] == [f"| Engine: small writes in 6 groups, after 300 writes | {rate} |  |"]
 
 
+@pytest.mark.slow
+@pytest.mark.timing
+@pytest.mark.release
+def test_the_durable_row_is_recorded_beside_the_aged_rows_of_an_earlier_run(bench, monkeypatch) -> None:
+    bench.question = "aging"
+    bench.keep({"groups": 6, "age": 300, "state": "aged"}, {"per_second": Figure.of([5])})
+    monkeypatch.setattr("sys.argv", ["-", "--durable-mib", "16", "--record"])
+    bench_aging.main()
+    aged, durable = newest("aging")
+    assert aged["row"]["state"] == "aged"
+    busy_states_mib = 16 * bench_aging.BUSY_GROUPS / bench_aging.DURABLE_GROUPS
+    assert durable["figures"]["snapshots_mib"]["median"] >= busy_states_mib
+    assert durable["figures"]["entries_mib"]["median"] > 0
+    assert "| return to 16 MiB of durable states |  |" in TABLES["aging"](newest("aging"))
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(measure.ROOT)))
 def test_a_page_shows_what_was_recorded(page: Path) -> None:
     """`make plots` puts the figures there."""
