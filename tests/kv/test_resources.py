@@ -252,7 +252,7 @@ async def test_collections_are_copied_up_to_the_documented_size(tmp_path, monkey
 
 
 async def test_the_log_keeps_a_tail_of_bounded_size(tmp_path, monkeypatch):
-    monkeypatch.setattr("multiraft.engine.snapshots.take.TAIL_BYTES", 2_500_000)
+    monkeypatch.setattr("multiraft.engine.snapshots.tails.TAIL_BYTES", 2_500_000)
     async with store(tmp_path) as (served, client):
         for _ in range(6):
             await client.put(b"k", VALUE)

@@ -148,7 +148,7 @@ class Invariants:
         if scheduler.failure is not None:
             return
         state_rules.books_are_true(host)
-        installs = scheduler._snapshots._pinned or scheduler._installer.installing
+        installs = scheduler._snapshots.files.pinned or scheduler._installer.installing
         known = self._seen[host.name]
         rests_since = scheduler.ticks - state_rules.TOLD_TIMEOUTS * host.plan.election_ticks
         leader = RaftRole.LEADER

@@ -364,10 +364,12 @@ def log_is_cut_before_the_machine_is_synced() -> Iterator[None]:
     real = Snapshots.captured
 
     def captured(self: Snapshots, work: Work) -> None:
-        if work.group.machine.snapshot_on_demand and work.group not in self._files_wanted:
+        if work.group.machine.snapshot_on_demand and not (
+            work.is_reserve or self._active[work.group].wants_file
+        ):
             assert work.capture is not None
             stands, size = work.group.machine.applied_index, work.group.bytes_since_snapshot
-            self._synced(work.group, work.capture, stands, size, None, None)
+            self._synced(self._active[work.group], work.capture, stands, size, None, None)
         else:
             real(self, work)
 

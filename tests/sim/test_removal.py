@@ -37,9 +37,9 @@ def test_a_snapshot_that_outlasts_its_group_leaves_nothing(stuck_s):
     a, b, _ = stage.cast()
     stage.write(a)
     b.work_stuck_until = stage.world.now + stuck_s
-    b.scheduler.want_snapshot(stage.group(b), Unheard())
+    b.scheduler.want_snapshot(stage.group(b), waiter := Unheard())
     remove(stage, a, b)
-    assert bool(b.scheduler._snapshots._told) == bool(stuck_s)
+    assert (waiter in b.scheduler.pending_calls) == bool(stuck_s)
     stage.cluster._look_for_leftovers(stage.world.now + 10)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.engine.snapshots.budget import FULL_DISK_BYTES
-from multiraft.engine.snapshots.take import HELD_INTERVALS
+from multiraft.engine.snapshots.tails import HELD_INTERVALS
 from multiraft.errors import SnapshotInvalid, StorageFull
 from multiraft.messages import EntryKind, MessageType, Run
 from multiraft.storage.snapshots import SnapshotFiles

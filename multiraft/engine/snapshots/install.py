@@ -93,7 +93,7 @@ class Installer:
         assert file is not None, "a finished sink knows its file"
         if group is None or group.failed is not None:
             return
-        self._snapshots.pin(group, file)
+        self._snapshots.files.pin(group, file)
         self._host.call_soon(partial(self._step_snapshot, group, offer, file, peer))
 
     def _step_snapshot(self, group: Group, offer: SnapshotOffer, file: SnapshotFile, peer: Hello) -> None:
@@ -105,7 +105,7 @@ class Installer:
             or offer.to != group.member_id
             or self._bindings.is_stranger(peer, group, offer.sender)
         ):
-            self._snapshots.unpin(group, file)
+            self._snapshots.files.unpin(group, file)
             return
         before = group.raft.log.unstable.snapshot
         self._steps.step(
@@ -120,7 +120,7 @@ class Installer:
         )
         taken = group.raft.log.unstable.snapshot
         if taken is None or taken is before:
-            self._snapshots.unpin(group, file)
+            self._snapshots.files.unpin(group, file)
         else:
             self._received[group.id, taken.index, taken.term] = (file, peer.address)
         self._host.mark_dirty(group)

@@ -12,7 +12,8 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.snapshots import budget
 from multiraft.engine.snapshots.budget import GroupLogFacts, Pace, Step, decide
-from multiraft.engine.snapshots.take import Snapshots, has_own_interval, held, own_tail
+from multiraft.engine.snapshots.tails import has_own_interval, held, own_tail
+from multiraft.engine.snapshots.take import Snapshots
 from multiraft.interfaces import LogStore
 from multiraft.types import GroupId
 
@@ -42,7 +43,7 @@ class LogShrinker:
         limit, groups = 0 if host.disk_full else usage.budget, len(host.groups)
         self._usage = usage
         due = self.pace.due(weight=usage.weight, written=usage.written, budget=limit, groups=groups)
-        self._shares = {each: share for each, share in self._shares.items() if each in snapshots.for_budget}
+        self._shares = {each: share for each, share in self._shares.items() if snapshots.is_shrinking(each)}
         if not due:
             return
         self._room = 1 - sum(self._shares.values())

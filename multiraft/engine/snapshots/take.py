@@ -19,9 +19,9 @@ budget wants (budget.py), if it cannot be taken.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from enum import Enum, auto
 from functools import partial
 from heapq import nlargest
 from itertools import chain
@@ -43,10 +43,11 @@ from multiraft.engine.queues.committed import Committed
 from multiraft.engine.queues.log_batch import LogBatch
 from multiraft.engine.queues.machine_access import MachineAccess
 from multiraft.engine.raft.progress import ProgressState
-from multiraft.engine.raft.trace import RaftRole
 from multiraft.engine.snapshots.batches import FileBatches
 from multiraft.engine.snapshots.budget import Costs
+from multiraft.engine.snapshots.files import KeptFiles, budget_deletes
 from multiraft.engine.snapshots.standing import lacks_nothing
+from multiraft.engine.snapshots.tails import has_own_interval, held, own_tail, tail_start
 from multiraft.errors import (
     NO_ROOM,
     MultiraftError,
@@ -78,14 +79,8 @@ EARLY_SAVES_S = 0.1
 EARLY_BYTES_PER_S = 4 << 20
 """An early snapshot must save `EARLY_SAVES_S`, and a second for so many bytes: many times what it costs."""
 
-_DEFAULTS = attrs.fields(HostConfig)
 
-TAIL_BYTES = 16 << 20
-HELD_INTERVALS = 20
-"""A leader keeps the entries behind a snapshot that it has sent, until the member has caught up.
-Otherwise that would need the next one as soon as it has this, and might never catch up. Nor would a
-snapshot tell a member what became of its own proposals. At most so many times what may be applied between two
-snapshots."""
+_DEFAULTS = attrs.fields(HostConfig)
 
 
 class _NoRoom(StorageFull):
@@ -97,6 +92,60 @@ class _NoRoom(StorageFull):
 
 class _Unwanted(Exception):
     """The group has stopped, so its snapshot is not written."""
+
+
+class Purpose(Enum):
+    """Why a snapshot is taken. The first two become `REGULAR` as soon as somebody needs one."""
+
+    EARLY = auto()
+    """To shorten the replay after a restart."""
+    BUDGET = auto()
+    """To keep the host's log within its budget."""
+    REGULAR = auto()
+    """An interval has ended, or a program, a member or a merge needs it."""
+    RESERVE = auto()
+    """The state from before a split, for a member that may need it while none can be captured."""
+
+
+class Phase(Enum):
+    QUEUED = auto()
+    CAPTURING = auto()
+    """The applier was asked for the state."""
+    RESERVED = auto()
+    """The state is captured, and is written only if it turns out to be needed."""
+    SYNCING = auto()
+    """A durable machine is synced, and no file is written."""
+    WRITING = auto()
+
+
+@attrs.define(eq=False)
+class Taking:
+    """One snapshot of one group, from the wish for it until its compaction record is handed to the log."""
+
+    group: Group
+    purpose: Purpose
+    phase: Phase = Phase.QUEUED
+    since: int = 0
+    """The tick at which it left the queue, or was reserved."""
+    old: Index = 0
+    """For the budget: the entries up to here are to go."""
+    wants_file: bool = False
+    """Somebody wants a file of a durable machine. Set after the capture, it calls for another snapshot."""
+    waiters: list[Waiter] = attrs.Factory(list)
+    """Those who get the file. Later ones wait in `Group.capture_waiters` for the next snapshot."""
+    overdue_since: Index | None = None
+    """Another interval has ended meanwhile, counted from the snapshot at this index."""
+    reserve: Work | None = None
+    """The captured state, while it is `RESERVED`."""
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether the group goes on if it cannot be taken."""
+        return self.purpose is Purpose.EARLY or self.purpose is Purpose.BUDGET
+
+    def make_regular(self) -> None:
+        if self.is_optional:
+            self.purpose, self.old = Purpose.REGULAR, 0
 
 
 class Snapshots:
@@ -114,30 +163,17 @@ class Snapshots:
         self._host = host
         self._splits = splits
         self.store = store
-        self._background = access.background
+        self.files = KeptFiles(host, store, access.background)
         self._committed = committed
         self._access = access
         self._events = host.events
         self._log = log
-        self._queue: dict[Group, None] = {}
-        self._writing: dict[Group, float] = {}
-        """Groups that are captured or written, and since when, in seconds of ticks."""
-        self._look_again: dict[Group, Index] = {}
-        """Those of them that may have applied another interval meanwhile, and their last snapshot's index."""
-        self._told: dict[Group, list[Waiter]] = {}
-        """Waiters for the file that is being written."""
-        self._files_wanted: set[Group] = set()
-        """Groups with durable machines for which somebody wants a file all the same."""
-        self._pinned: dict[Group, list[str]] = {}
-        """Paths of received files that are not installed yet."""
-        self._transferred: dict[Group, set[str]] = {}
-        """Paths of files that go once outdated: early ones, and a durable machine's transfers."""
-        self._early: set[Group] = set()
-        """Groups whose snapshot is queued or being written, and wanted only as an early one."""
-        self.for_budget: dict[Group, Index] = {}
-        """The same for the log's budget, and the index up to which their entries are to go."""
+        self._queue: dict[Group, Taking] = {}
+        self._active: dict[Group, Taking] = {}
+        """Those that are captured, synced or written."""
+        self._reserves: dict[Group, Taking] = {}
         self.moved_at = 0
-        """The tick at which one of those last ended, or the first was queued."""
+        """The tick at which one of the budget's last ended, or the first began."""
         self.costs = Costs()
         self.logged_bytes_max = 0
         """The largest of their states that goes into the log."""
@@ -145,24 +181,22 @@ class Snapshots:
         self._cutting: Counter[Group] = Counter()
         """Compaction records that are not durable yet."""
         self._unable: set[Group] = set()
-        """Groups in which one of either kind has failed."""
+        """Groups in which an optional one has failed."""
         self._regular_bytes: dict[Group, int] = {}
         """For groups whose newest file is early: the size of the last regular one."""
-        self._reserves: dict[Group, tuple[Work, int]] = {}
-        """States from before splits, and the ticks at which they were captured."""
         self.taken = 0
 
     @property
     def busy(self) -> bool:
-        return bool(self._writing or self._queue or self._reserves)
+        return bool(self._active or self._queue or self._reserves)
 
     def interval_ended(self, group: Group) -> None:
         """Take an automatic snapshot, unless it would write more than the log it replaces (thesis §5.1.2).
 
         Intervals that the application changed are followed exactly. A durable machine writes no file.
         """
-        if group in self._writing:
-            self._look_again[group] = group.snapshot_index
+        if (taking := self._active.get(group)) is not None:
+            taking.overdue_since = group.snapshot_index
             return
         file = group.snapshot_file
         entries, written = group.applied - group.snapshot_index, group.bytes_since_snapshot
@@ -183,15 +217,17 @@ class Snapshots:
     def shorten_replay(self) -> None:
         """Take early snapshots of the groups that would take longest to replay, if all together take long."""
         host, seconds = self._host, self._host.tally.slow_apply_s
-        if len(self._early) >= EARLY_MAX or host.disk_full or sum(seconds.values()) < REPLAY_S:
+        if host.disk_full or sum(seconds.values()) < REPLAY_S:
+            return
+        takings = chain(self._queue.values(), self._active.values())
+        if sum(each.purpose is Purpose.EARLY for each in takings) >= EARLY_MAX:
             return
         for id_ in nlargest(EARLY_MAX, seconds, key=seconds.__getitem__):
             group = host.groups.get(id_)
             if group is None or not self._may_be_early(group):
                 del seconds[id_]
             elif not self.is_taking(group) and _saves_time(group, seconds[id_]):
-                self._early.add(group)
-                self._queue[group] = None
+                self._queue[group] = Taking(group, Purpose.EARLY)
         self.start()
 
     def _may_be_early(self, group: Group) -> bool:
@@ -228,10 +264,14 @@ class Snapshots:
 
     def shrink(self, group: Group, index: Index) -> None:
         """For the log's budget: take a snapshot, then drop the entries up to `index`."""
-        if not self.for_budget:
+        if not any(each.purpose is Purpose.BUDGET for each in self._active.values()):
             self.moved_at = self._host.ticks
-        self.for_budget[group] = index
-        self._capture(group)
+        self._capture(Taking(group, Purpose.BUDGET, old=index))
+
+    def is_shrinking(self, group: Group) -> bool:
+        """Whether a snapshot is under way that only the budget wants."""
+        taking = self._active.get(group)
+        return taking is not None and taking.purpose is Purpose.BUDGET
 
     def trim(self, group: Group, index: Index) -> bool:
         """Drop the entries up to `index` that the last snapshot covers. Returns whether there are any."""
@@ -244,7 +284,7 @@ class Snapshots:
         stands = self._applied_index(group) if durable else point.index
         if stands is None or min(point.index, stands) < group.raft.first_index:
             return False
-        self._cut(group, point, stands, index, partial(self._shrunk, group))
+        self._cut(group, point, stands, index, partial(self.files.shrunk, group))
         return True
 
     def _applied_index(self, group: Group) -> Index | None:
@@ -259,78 +299,80 @@ class Snapshots:
         """Have a snapshot taken soon; `waiter` gets its SnapshotFile."""
         if waiter is not None:
             group.capture_waiters.append(waiter)
-        elif group in self._told:
+        elif (taking := self._active.get(group)) is not None and taking.phase is Phase.WRITING:
             return  # Raft asks again and again while its file is written, and afterwards if that will not do
-        if group.machine.snapshot_on_demand:
-            self._files_wanted.add(group)
-        self._enqueue(group)
+        self._enqueue(group, wants_file=group.machine.snapshot_on_demand)
 
-    def _enqueue(self, group: Group) -> None:
-        self._early.discard(group)
-        self.for_budget.pop(group, None)
-        if self.is_taking(group):
-            return  # waiters that came too late for the capture under way get the next one
-        self._queue[group] = None
-        self.start()
+    def _enqueue(self, group: Group, *, wants_file: bool = False) -> None:
+        taking = self._queue.get(group) or self._active.get(group)
+        if taking is None:
+            self._queue[group] = Taking(group, Purpose.REGULAR, wants_file=wants_file)
+            self.start()
+        else:  # waiters that came too late for the capture under way get the next one
+            taking.make_regular()
+            taking.wants_file |= wants_file
 
     def is_taking(self, group: Group) -> bool:
-        return group in self._writing or group in self._queue
+        return group in self._active or group in self._queue
 
     def may_fail(self, work: Work) -> bool:
         """Whether the group goes on after the error in `work`, because nobody needs that capture."""
-        if work.group in self.for_budget and work.method == "sync":
+        taking = self._active.get(work.group)
+        if taking is None or not taking.is_optional or work.is_reserve:
+            return False
+        if work.method == "sync":
             return self._access.starts_blank(work.group.machine)  # a failed sync may have lost writes
-        return work.method in ("sync", "snapshot") and self._is_optional(work.group)
-
-    def _is_optional(self, group: Group) -> bool:
-        return group in self._early or group in self.for_budget
+        return work.method == "snapshot"
 
     def captured(self, work: Work) -> None:
         """The applier captured a state: write it, in a worker."""
         group, capture = work.group, work.capture
         assert capture is not None
-        if work.error is not None:
-            self._written(group, None, failure_in(group.id, work.method, work.error))
+        if group.failed is not None:
             return
         if work.is_reserve:
-            self._reserves[group] = work, self._host.ticks
+            reserve = Taking(group, Purpose.RESERVE, Phase.RESERVED, self._host.ticks, reserve=work)
+            self._reserves[group] = reserve
             return
-        if group.machine.snapshot_on_demand and group not in self._files_wanted:
+        taking = self._active[group]
+        if work.error is not None:
+            self._written(taking, None, failure_in(group.id, work.method, work.error))
+            return
+        if group.machine.snapshot_on_demand and not taking.wants_file:
+            taking.phase = Phase.SYNCING
             # Now: what is applied meanwhile need not become durable.
             if (stands := self._applied_index(group)) is not None:
-                synced = partial(self._synced, group, capture, stands, group.bytes_since_snapshot)
-                self._sync(group, synced, work.capture_s)
+                synced = partial(self._synced, taking, capture, stands, group.bytes_since_snapshot)
+                self._sync(taking, synced, work.capture_s)
             return
-        self._files_wanted.discard(group)
+        taking.phase, taking.wants_file = Phase.WRITING, False
+        taking.waiters, group.capture_waiters = group.capture_waiters, []
+        self._host.pending_calls.update(dict.fromkeys(taking.waiters, True))
         self._host.tally.slow_apply_s.pop(group.id, None)
         file = group.snapshot_file
-        if file is not None and group.capture_waiters and _budget_deletes(group, file):
+        if file is not None and taking.waiters and budget_deletes(group, file):
             file = None  # a program's file must outlive the budget's next snapshot
         if file is not None and file.snapshot.index >= capture.index:
-            self._take_waiters(group)
-            self._written(group, file, None)
+            self._written(taking, file, None)
             return
-        self._take_waiters(group)
-        if group not in self._early:
+        if taking.purpose is not Purpose.EARLY:
             _count_anew(group)
-        if group in self.for_budget:
-            self._write_for_budget(work)
+        if taking.purpose is Purpose.BUDGET:
+            self._write_for_budget(taking, work)
         else:
-            self._write(work)
+            self._write(taking, work)
 
-    def _write_for_budget(self, work: Work) -> None:
+    def _write_for_budget(self, taking: Taking, work: Work) -> None:
         group, capture, chunks = work.group, work.capture, work.chunks
         assert capture is not None
         assert chunks is not None
         state = CapturedState(group.id, group.generation, capture, chunks)
-        if group.failed is not None:
-            self._written(group, None, _Unwanted())
-        elif isinstance(chunks, list) and _size(chunks) <= BATCHED_BYTES_MAX:
+        if isinstance(chunks, list) and _size(chunks) <= BATCHED_BYTES_MAX:
             self.costs.note(_size(chunks), work.capture_s)
-            self._have_state(group, state, None)
+            self._have_state(taking, state, None)
         else:
             read = partial(self._host.guard.watch, group.id, WRITING, self._read_or_write, group, state)
-            job, done = self._costed(group, read, partial(self._have_state, group), work.capture_s)
+            job, done = self._costed(taking, read, partial(self._have_state, taking), work.capture_s)
             self._access.read_state(group, job, done, lazy=not isinstance(chunks, list))
 
     def _read_or_write(self, group: Group, state: CapturedState) -> CapturedState | SnapshotFile:
@@ -346,35 +388,35 @@ class Snapshots:
         return attrs.evolve(state, chunks=head)
 
     def _have_state(
-        self, group: Group, state: CapturedState | SnapshotFile | None, error: BaseException | None
+        self, taking: Taking, state: CapturedState | SnapshotFile | None, error: BaseException | None
     ) -> None:
+        group = taking.group
         if not isinstance(state, CapturedState):
             if isinstance(error, OSError) and error.errno in NO_ROOM:
                 error = _NoRoom(group, error)
-            self._written(group, state, error)
+            self._written(taking, state, error)
         elif group.failed is not None:
-            self._written(group, None, _Unwanted())
-        elif group in self.for_budget and _size(state.chunks) <= self.logged_bytes_max:
-            self._log_state(group, state)
+            self._written(taking, None, _Unwanted())
+        elif taking.purpose is Purpose.BUDGET and _size(state.chunks) <= self.logged_bytes_max:
+            self._log_state(taking, state)
         else:
-            self._batches.write(group.machine, state, partial(self._have_state, group))
+            self._batches.write(group.machine, state, partial(self._have_state, taking))
 
-    def _log_state(self, group: Group, state: CapturedState) -> None:
+    def _log_state(self, taking: Taking, state: CapturedState) -> None:
         """As `_written`, for a state that goes into the compaction record."""
-        point = state.snapshot
-        self._told.pop(group, None)
+        group, point = taking.group, state.snapshot
         # Otherwise raft has taken a newer one from the leader meanwhile.
         if point.index >= group.raft.first_index - 1:
             self.taken += 1
             self._stand_on(group, point.index, _size(state.chunks))
             logged = LoggedState(state.generation, [*state.chunks])
-            then = partial(self._shrunk, group, group.snapshot_file)
-            self._cut(group, point, point.index, self.for_budget[group], then, logged)
-        self._done(group)
+            then = partial(self.files.shrunk, group, group.snapshot_file)
+            self._cut(group, point, point.index, taking.old, then, logged)
+        self._done(taking)
 
-    def _costed(self, group: Group, job: Call, done: Done, capture_s: float) -> tuple[Call, Done]:
+    def _costed(self, taking: Taking, job: Call, done: Done, capture_s: float) -> tuple[Call, Done]:
         """The same job and callback. For the budget, they note the time in the worker, without its queue."""
-        if group not in self.for_budget:
+        if taking.purpose is not Purpose.BUDGET:
             return job, done
         clock, took_s = self._host.clock, 0.0
 
@@ -394,10 +436,10 @@ class Snapshots:
 
         return timed, noted
 
-    def _sync(self, group: Group, done: Done, capture_s: float = 0.0) -> None:
+    def _sync(self, taking: Taking, done: Done, capture_s: float = 0.0) -> None:
         """Call `sync`, unless `Work.take_state` has."""
-        machine = group.machine
-        job, done = self._costed(group, partial(self._access.sync, group.id, machine), done, capture_s)
+        group, machine = taking.group, taking.group.machine
+        job, done = self._costed(taking, partial(self._access.sync, group.id, machine), done, capture_s)
         if self._is_unsynced(group):
             run = self._access.run_apart if machine.blocking else self._access.run_beside
             run(group.id, machine, job, done)
@@ -410,36 +452,38 @@ class Snapshots:
     def _use_reserves(self) -> None:
         """Drop one once its new group has committed. Write it if that cannot happen, or takes long."""
         oldest = self._host.ticks - self._host.config.election_ticks
-        for group, (work, since) in [*self._reserves.items()]:
+        for group, taking in [*self._reserves.items()]:
+            work = taking.reserve
+            assert work is not None
             if group.applied <= work.last:
                 continue
             file = group.snapshot_file
             is_outdated = group.snapshot_index > work.last or (file and file.snapshot.index >= work.last)
-            is_due = since <= oldest or _lacks_quorum(group)
+            is_due = taking.since <= oldest or _lacks_quorum(group)
             if is_outdated or not self._splits.holds(group):
                 del self._reserves[group]
-            elif is_due and group not in self._writing and self._has_room():
-                del self._reserves[group]
-                self._writing[group] = self._now()
-                self._write(work)
+            elif is_due and group not in self._active and self._has_room():
+                self._active[group] = self._reserves.pop(group)
+                taking.phase, taking.since, taking.reserve = Phase.WRITING, self._host.ticks, None
+                self._write(taking, work)
 
-    def _write(self, work: Work) -> None:
+    def _write(self, taking: Taking, work: Work) -> None:
         if self._is_unsynced(work.group):
-            self._sync(work.group, partial(self._write_file, work))
+            self._sync(taking, partial(self._write_file, taking, work))
         else:
-            self._write_file(work, None, None)
+            self._write_file(taking, work, None, None)
 
-    def _write_file(self, work: Work, _: None, error: BaseException | None) -> None:
+    def _write_file(self, taking: Taking, work: Work, _: None, error: BaseException | None) -> None:
         """The machine is synced."""
         group, capture, chunks = work.group, work.capture, work.chunks
         assert capture is not None
         assert chunks is not None
         if error is not None:
-            self._written(group, None, error)
+            self._written(taking, None, error)
             return
         # Its `discard` may be queued already, and the chunks would be read after that.
         if group.failed is not None:
-            self._written(group, None, _Unwanted())
+            self._written(taking, None, _Unwanted())
             return
 
         def write() -> SnapshotFile:
@@ -452,129 +496,58 @@ class Snapshots:
                 raise
 
         job = partial(self._host.guard.watch, group.id, WRITING, write)
-        self._access.read_state(group, job, partial(self._written, group), lazy=not isinstance(chunks, list))
+        self._access.read_state(group, job, partial(self._written, taking), lazy=not isinstance(chunks, list))
 
     def start(self) -> None:
         """Capture as many as may be under way. Called now and then: groups that stopped make room."""
-        self._writing = {group: since for group, since in self._writing.items() if group.failed is None}
-        self._files_wanted = {group for group in self._files_wanted if group.failed is None}
         self._make_way()
         self._use_reserves()
         while self._queue and self._has_room():
-            group = next((each for each in self._queue if not self._splits.holds(each)), None)
-            if group is None:
+            free = (each for each in self._queue if each not in self._active and not self._splits.holds(each))
+            if (group := next(free, None)) is None:
                 break  # the next tick looks again
-            del self._queue[group]
+            taking = self._queue.pop(group)
             if group.failed is None:
-                self._capture(group)
+                self._capture(taking)
 
-    def _capture(self, group: Group) -> None:
-        self._writing[group] = self._now()
-        self._committed.want_capture(group)
-        self._host.mark_dirty(group)
-
-    def _now(self) -> float:
-        return self._host.ticks * self._host.config.tick_interval_s
+    def _capture(self, taking: Taking) -> None:
+        taking.phase, taking.since = Phase.CAPTURING, self._host.ticks
+        self._active[taking.group] = taking
+        self._committed.want_capture(taking.group)
+        self._host.mark_dirty(taking.group)
 
     def _has_room(self) -> bool:
         """A group that waits for its capture behind a slow call in the pool does not count. Nor do the
         budget's snapshots, which have a bound of their own."""
-        busy = self._host.pool.queues
+        busy, tick_s = self._host.pool.queues, self._host.config.tick_interval_s
         began = [
-            since
-            for group, since in self._writing.items()
-            if group not in self.for_budget
-            and (group in self._told or not ("slow" in group.warnings and id(group.machine) in busy))
+            each.since * tick_s
+            for group, each in self._active.items()
+            if each.purpose is not Purpose.BUDGET
+            and (each.phase is Phase.WRITING or not ("slow" in group.warnings and id(group.machine) in busy))
         ]
-        return has_room(began, self._now(), WRITES_MAX, SLOW_WRITES_MAX)
+        return has_room(began, self._host.ticks * tick_s, WRITES_MAX, SLOW_WRITES_MAX)
 
     def _make_way(self) -> None:
         """Groups that were to be captured have divided before that: they go back into the queue."""
-        late = [group for group in self._writing if group.asked_snapshot and self._splits.holds(group)]
+        late = [group for group in self._active if group.asked_snapshot and self._splits.holds(group)]
         for group in sorted(late, key=lambda each: each.id):
             group.asked_snapshot = False
-            self._writing.pop(group, None)
-            self._queue[group] = None
-        for group in self._writing:
+            taking = self._queue[group] = self._active.pop(group)
+            taking.phase = Phase.QUEUED
+        for group in self._active:
             # A split may have held the capture up, and ended before this saw it.
             if group.asked_snapshot and not group.applying:
                 self._committed.want_capture(group)
                 self._host.need_pass()
 
-    def _shrunk(self, group: Group, replaced: SnapshotFile | None = None) -> None:
-        """The budget's compaction record is durable. Only now may the file go that the group stood on."""
-        if group.failed is not None:
-            return
-        if replaced is not None and group.snapshot_file is replaced:
-            group.snapshot_file = None  # the log has the state
-        if replaced is not None and replaced.received:
-            self._transferred.setdefault(group, set()).add(replaced.path)
-        if self._host.disk_full or group.machine.snapshot_on_demand or group in self._transferred:
-            self._compacted(group)
-        else:
-            self._drop_outdated(group, replaced)
-
-    def _drop_outdated(self, group: Group, file: SnapshotFile | None) -> None:
-        if file is not None and file.for_budget:
-            self._background.at_files(group.machine, partial(self.store.drop_outdated, file), self._pruned)
-
-    def _compacted(self, group: Group) -> None:
-        """The compaction record, or an early file, is durable: older files may go."""
-        if group.failed is not None:
-            return
-        keep = 0 if self._host.disk_full else self._host.config.max_snapshot_files
-        file, point = group.snapshot_file, group.log.snapshot_point.index
-        below = point if self._host.disk_full else 0
-        if group.machine.snapshot_on_demand:
-            below = group.raft.first_index - 1
-            if file is not None and file.snapshot.index < below:
-                group.snapshot_file = None  # no log goes on from there
-
-        spent = self._spent(group)
-
-        def prune() -> None:
-            # The newest files need not be the ones that count: what was received may not be in the
-            # log yet, or never get there.
-            file = group.snapshot_file
-            needed = [*self._pinned.get(group, ()), *([] if file is None else [file.path])]
-            # Nor need the newest one be known here: the worker may just have written it.
-            self.store.prune(group.id, keep, needed, below, spent, point)
-
-        self._background.at_files(group.machine, prune, self._pruned)
-
-    def _spent(self, group: Group) -> set[str]:
-        """Take the transferred files that a newer one has replaced, or that the log has left behind."""
-        paths, file = self._transferred.pop(group, set()), group.snapshot_file
-        if needed := paths & {*self._pinned.get(group, ()), *([] if file is None else [file.path])}:
-            self._transferred[group] = needed
-        return paths - needed
-
-    def pin(self, group: Group, file: SnapshotFile) -> None:
-        """Keep a received file until it is installed, or not wanted."""
-        self._pinned.setdefault(group, []).append(file.path)
-
-    def unpin(self, group: Group, file: SnapshotFile) -> None:
-        pinned = self._pinned.get(group)
-        if pinned is None:
-            return  # the group stopped
-        pinned.remove(file.path)
-        if not pinned:
-            del self._pinned[group]
-
     def forget(self, group: Group) -> None:
         """The group stopped: nothing is captured or installed in it any more."""
-        self._pinned.pop(group, None)
-        self._transferred.pop(group, None)
-        self._early.discard(group)
-        self.for_budget.pop(group, None)
+        for each in (self._queue, self._active, self._reserves, self._regular_bytes):
+            each.pop(group, None)
         self._unable.discard(group)
-        self._regular_bytes.pop(group, None)
-        self._reserves.pop(group, None)
-        self._look_again.pop(group, None)
-        self._queue.pop(group, None)
         self._batches.forget(group.machine)
-        if not self._told.get(group):
-            self._told.pop(group, None)
+        self.files.forget(group)
 
     def install(self, group: Group, file: SnapshotFile, done: Callable[[], None]) -> None:
         """Replace the group's state by a received snapshot that the log has recorded."""
@@ -603,16 +576,13 @@ class Snapshots:
         error: BaseException | None,
     ) -> None:
         group.restoring = False
-        self.unpin(group, file)
+        self.files.unpin(group, file)
         if group.failed is not None:
             return
         if error is not None:
             self._host.stop_group(group, failure_in(group.id, "restore", error))
             return
-        self._drop_outdated(group, group.snapshot_file)
-        group.snapshot_file = file
-        if group.machine.snapshot_on_demand:
-            self._transferred.setdefault(group, set()).add(file.path)
+        self.files.installed(group, file)
         group.machine_at = group.applied = file.snapshot.index
         group.snapshot_index = file.snapshot.index
         self._regular_bytes.pop(group, None)
@@ -622,42 +592,33 @@ class Snapshots:
             self._committed.want_capture(group)
         done()
 
-    def _take_waiters(self, group: Group) -> None:
-        waiters, group.capture_waiters = group.capture_waiters, []
-        self._told.setdefault(group, []).extend(waiters)
-        self._host.pending_calls.update(dict.fromkeys(waiters, True))
-
-    def _written(
-        self,
-        group: Group,
-        file: SnapshotFile | None,
-        error: BaseException | None,
-    ) -> None:
-        waiters = self._told.pop(group, [])
+    def _written(self, taking: Taking, file: SnapshotFile | None, error: BaseException | None) -> None:
+        group = taking.group
         if error is not None:
-            failure = self._failed(group, error)
-            for waiter in waiters:
+            failure = self._failed(taking, error)
+            for waiter in taking.waiters:
                 self._host.pending_calls.fail(waiter, failure)
         else:
             assert file is not None
-            if waiters:
-                self._transferred.get(group, set()).discard(file.path)
+            if taking.waiters:
+                self.files.give_away(group, file)
             elif (
                 group.failed is None and group.machine.snapshot_on_demand and file is not group.snapshot_file
             ):
-                self._transferred.setdefault(group, set()).add(file.path)
-            self._installed(group, file)
-            for waiter in waiters:
+                self.files.drop_when_outdated(group, file)
+            self._installed(taking, file)
+            for waiter in taking.waiters:
                 self._host.pending_calls.resolve(waiter, file)
-        self._done(group)
+        self._done(taking)
 
     def _synced(
-        self, group: Group, point: Snapshot, stands: Index, size: int, _: None, error: BaseException | None
+        self, taking: Taking, point: Snapshot, stands: Index, size: int, _: None, error: BaseException | None
     ) -> None:
         """A durable machine needs no entry up to `point` any more. On disk it says that it is at `stands`."""
+        group = taking.group
         if error is not None:
-            self.for_budget.pop(group, None)  # it may have lost writes, whoever asked for it
-            self._failed(group, error)
+            taking.make_regular()  # it may have lost writes, whoever asked for it
+            self._failed(taking, error)
         elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
             _count_anew(group, keep=max(0, group.bytes_since_snapshot - size))  # applied during the sync
             group.snapshot_index = point.index
@@ -665,28 +626,30 @@ class Snapshots:
             # next start that it lacks no other: `standing_of`. One that passes over proposals may lack
             # some; behind the next one that it takes, the log can be cut.
             if lacks_nothing(group.log, stands, point.index):
-                self._cut(
-                    group, point, stands, self.for_budget.get(group, 0), partial(self._compacted, group)
-                )
-        self._done(group)
+                self._cut(group, point, stands, taking.old, partial(self.files.compacted, group))
+        self._done(taking)
 
-    def _done(self, group: Group) -> None:
-        self._early.discard(group)
-        if self.for_budget.pop(group, None) is not None:
+    def _done(self, taking: Taking) -> None:
+        group = taking.group
+        if taking.purpose is Purpose.BUDGET:
             self.moved_at = self._host.ticks
-        self._writing.pop(group, None)
-        if group.failed is None and (group.capture_waiters or group in self._files_wanted):
-            self._queue[group] = None
-        # Only after progress: a snapshot that failed or was not needed would repeat without end.
-        if self._look_again.pop(group, group.snapshot_index) < group.snapshot_index and (
-            group.applied >= group.snapshot_index + group.snapshot_interval_entries
-            or group.bytes_since_snapshot >= group.snapshot_interval_bytes
-        ):
-            self.interval_ended(group)  # it may be idle from now on
+        self._active.pop(group, None)
+        if group.failed is None:
+            if group.capture_waiters or taking.wants_file:
+                again = self._queue.setdefault(group, Taking(group, Purpose.REGULAR))
+                again.wants_file = group.machine.snapshot_on_demand
+            # Only after progress: a snapshot that failed or was not needed would repeat without end.
+            has_moved = taking.overdue_since is not None and taking.overdue_since < group.snapshot_index
+            if has_moved and (
+                group.applied >= group.snapshot_index + group.snapshot_interval_entries
+                or group.bytes_since_snapshot >= group.snapshot_interval_bytes
+            ):
+                self.interval_ended(group)  # it may be idle from now on
         if self._queue or self._reserves:
             self.start()
 
-    def _failed(self, group: Group, error: BaseException) -> MultiraftError:
+    def _failed(self, taking: Taking, error: BaseException) -> MultiraftError:
+        group = taking.group
         failure: MultiraftError
         if isinstance(error, _Unwanted):
             assert group.failed is not None
@@ -694,7 +657,7 @@ class Snapshots:
         elif isinstance(error, _NoRoom):
             # Nothing is lost, and nothing of it is left: the log goes on from the snapshot before.
             failure = StorageFull(str(error))
-        elif self._is_optional(group):
+        elif taking.is_optional and group.failed is None:
             failure = failure_in(group.id, "snapshot", error)
             effect = "its log is kept for now"
             if not isinstance(error, OSError):  # that is the disk's, and may pass
@@ -714,32 +677,32 @@ class Snapshots:
                 self._host.stop_group(group, failure)
         return failure
 
-    def _installed(self, group: Group, file: SnapshotFile) -> None:
-        known = group.snapshot_file
+    def _installed(self, taking: Taking, file: SnapshotFile) -> None:
+        group, known = taking.group, taking.group.snapshot_file
         if group.failed is not None:
             return
         if known is file:  # an early one has no compaction record yet
-            if group in self._early or group.snapshot_index >= file.snapshot.index:
+            if taking.purpose is Purpose.EARLY or group.snapshot_index >= file.snapshot.index:
                 return
             _count_anew(group)
         elif known is not None and known.snapshot.index >= file.snapshot.index:
-            if _budget_deletes(group, known):
-                self._compacted(group)  # a program's file beside it counts as a generation
+            if budget_deletes(group, known):
+                self.files.compacted(group)  # a program's file beside it counts as a generation
             return
         if file.snapshot.index < group.raft.first_index - 1:
             return  # raft took a newer one from the leader meanwhile, which is being installed
         self.taken += known is not file
         group.snapshot_file = file
-        if group in self._early:
+        if taking.purpose is Purpose.EARLY:
             self._regular_bytes.setdefault(group, 0 if known is None else known.file_bytes)
-            self._transferred.setdefault(group, set()).add(file.path)
-            self._compacted(group)
+            self.files.drop_when_outdated(group, file)
+            self.files.compacted(group)
             return
         self._stand_on(group, file.snapshot.index, file.file_bytes)
-        then = partial(self._compacted, group)
-        if group in self.for_budget:
-            then = partial(self._shrunk, group, None if known is file else known)
-        self._cut(group, file.snapshot, file.snapshot.index, self.for_budget.get(group, 0), then)
+        then = partial(self.files.compacted, group)
+        if taking.purpose is Purpose.BUDGET:
+            then = partial(self.files.shrunk, group, None if known is file else known)
+        self._cut(group, file.snapshot, file.snapshot.index, taking.old, then)
 
     def _stand_on(self, group: Group, index: Index, size: int) -> None:
         if self._events.on:
@@ -763,7 +726,7 @@ class Snapshots:
         """
         # A tail stays for followers that are a little behind: entries are cheaper than a snapshot.
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
-        index = _tail_start(group, point.index, kept)
+        index = tail_start(group, point.index, kept)
         old = min(old, point.index if own_tail(group) is None else index)
         index = max(old, min([index, *held(group, point.index)]))
         index = max(min(index, stands), group.raft.first_index - 1)
@@ -775,15 +738,6 @@ class Snapshots:
         if not self._cutting[group]:
             del self._cutting[group]
         then()
-
-    def _pruned(self, _: None, error: BaseException | None) -> None:
-        if error is not None:
-            self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
-
-
-def _budget_deletes(group: Group, file: SnapshotFile) -> bool:
-    """Whether the file goes when the budget has taken a newer snapshot."""
-    return file.for_budget or (file.received and not group.machine.snapshot_on_demand)
 
 
 def _size(chunks: Iterable[bytes] | None) -> int:
@@ -814,67 +768,6 @@ def _lacks_quorum(group: Group) -> bool:
     voters = [id_ for id_, each in group.membership.members.items() if each.role is Role.VOTER]
     peers = (group.routes.get(id_) for id_ in voters if id_ != group.member_id)
     return 2 * sum(peer is None or not peer.connected for peer in peers) >= len(voters)
-
-
-def _tail_start(group: Group, point: Index, kept: int) -> Index:
-    """The default tail is also limited in bytes, unless a member is known to lack more."""
-    start, log = point - kept, group.log
-    if kept != _DEFAULTS.snapshot_keep_entries.default:
-        return start
-    limit = log.bytes_after(point) + TAIL_BYTES
-    if log.bytes_after(max(start, 0)) <= limit:
-        return start
-    fits = bisect_left(range(point), True, max(start, 0), key=lambda index: log.bytes_after(index) <= limit)
-    leads = group.leader is not None and group.leader.id == group.member_id
-    matched = [each.match for each in group.raft.progress.values()] if leads else []
-    return max(start, min([fits, *matched]))
-
-
-def own_tail(group: Group) -> int | None:
-    """`snapshot_keep_entries`, if the program has set it."""
-    kept = group.limit("snapshot_keep_entries")
-    is_set = kept != _DEFAULTS.snapshot_keep_entries.default
-    return kept if is_set or group.limits.get("snapshot_keep_entries") is not None else None
-
-
-def has_own_interval(group: Group) -> bool:
-    return (
-        group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
-        or group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
-        or group.limits.get("snapshot_interval_entries") is not None
-        or group.limits.get("snapshot_interval_bytes") is not None
-    )
-
-
-def held(group: Group, point: Index, *, for_budget: bool = False) -> Iterator[Index]:
-    """Entries above these are needed though there is a snapshot at `point`, as far as is known here.
-
-    A member that lacks more than the group's tail can be sent one snapshot, but should need no second. The
-    budget shortens the tail, so it waits for every member that answers.
-    """
-    if group.raft.role is not RaftRole.LEADER:
-        return
-    base = group.raft.first_index - 1
-    for member, progress in group.raft.tracker.others:
-        if progress.state is ProgressState.SNAPSHOT:
-            if point - progress.pending_snapshot <= HELD_INTERVALS * group.snapshot_interval_entries:
-                yield progress.pending_snapshot
-            continue
-        route = group.routes.get(member)
-        if route is None or not route.connected or group.host.disk_full:
-            continue
-        # One that has not answered of late may go on in a moment, or have stopped.
-        intervals = HELD_INTERVALS if progress.recent_active or progress.attachment is not None else 1
-        needed = progress.match
-        if needed >= group.proposals.last_of(member):
-            if needed < base and progress.state is ProgressState.PROBE:
-                needed = progress.next - 1  # as behind a snapshot that it is restoring
-            if not (route.is_heard and base <= needed < point and (for_budget or progress.needed_snapshot)):
-                continue
-            if group.log.bytes_after(needed) > intervals * group.snapshot_interval_bytes:
-                continue
-        if point - needed <= intervals * group.snapshot_interval_entries:
-            yield needed
 
 
 def _count_anew(group: Group, keep: int = 0) -> None:

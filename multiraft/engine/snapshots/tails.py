@@ -1,0 +1,84 @@
+"""Which entries stay in a group's log although a snapshot covers them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+
+import attrs
+
+from multiraft.config import HostConfig
+from multiraft.engine.groups.group import Group
+from multiraft.engine.raft.progress import ProgressState
+from multiraft.engine.raft.trace import RaftRole
+from multiraft.types import Index
+
+_DEFAULTS = attrs.fields(HostConfig)
+
+TAIL_BYTES = 16 << 20
+HELD_INTERVALS = 20
+"""A leader keeps the entries behind a snapshot that it has sent, until the member has caught up.
+Otherwise that would need the next one as soon as it has this, and might never catch up. Nor would a
+snapshot tell a member what became of its own proposals. At most so many times what may be applied between two
+snapshots."""
+
+
+def tail_start(group: Group, point: Index, kept: int) -> Index:
+    """The default tail is also limited in bytes, unless a member is known to lack more."""
+    start, log = point - kept, group.log
+    if kept != _DEFAULTS.snapshot_keep_entries.default:
+        return start
+    limit = log.bytes_after(point) + TAIL_BYTES
+    if log.bytes_after(max(start, 0)) <= limit:
+        return start
+    fits = bisect_left(range(point), True, max(start, 0), key=lambda index: log.bytes_after(index) <= limit)
+    leads = group.leader is not None and group.leader.id == group.member_id
+    matched = [each.match for each in group.raft.progress.values()] if leads else []
+    return max(start, min([fits, *matched]))
+
+
+def own_tail(group: Group) -> int | None:
+    """`snapshot_keep_entries`, if the program has set it."""
+    kept = group.limit("snapshot_keep_entries")
+    is_set = kept != _DEFAULTS.snapshot_keep_entries.default
+    return kept if is_set or group.limits.get("snapshot_keep_entries") is not None else None
+
+
+def has_own_interval(group: Group) -> bool:
+    return (
+        group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
+        or group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
+        or group.limits.get("snapshot_interval_entries") is not None
+        or group.limits.get("snapshot_interval_bytes") is not None
+    )
+
+
+def held(group: Group, point: Index, *, for_budget: bool = False) -> Iterator[Index]:
+    """Entries above these are needed though there is a snapshot at `point`, as far as is known here.
+
+    A member that lacks more than the group's tail can be sent one snapshot, but should need no second. The
+    budget shortens the tail, so it waits for every member that answers.
+    """
+    if group.raft.role is not RaftRole.LEADER:
+        return
+    base = group.raft.first_index - 1
+    for member, progress in group.raft.tracker.others:
+        if progress.state is ProgressState.SNAPSHOT:
+            if point - progress.pending_snapshot <= HELD_INTERVALS * group.snapshot_interval_entries:
+                yield progress.pending_snapshot
+            continue
+        route = group.routes.get(member)
+        if route is None or not route.connected or group.host.disk_full:
+            continue
+        # One that has not answered of late may go on in a moment, or have stopped.
+        intervals = HELD_INTERVALS if progress.recent_active or progress.attachment is not None else 1
+        needed = progress.match
+        if needed >= group.proposals.last_of(member):
+            if needed < base and progress.state is ProgressState.PROBE:
+                needed = progress.next - 1  # as behind a snapshot that it is restoring
+            if not (route.is_heard and base <= needed < point and (for_budget or progress.needed_snapshot)):
+                continue
+            if group.log.bytes_after(needed) > intervals * group.snapshot_interval_bytes:
+                continue
+        if point - needed <= intervals * group.snapshot_interval_entries:
+            yield needed
