@@ -18,7 +18,7 @@ import trio
 
 from multiraft import errors
 from multiraft.cluster import Cluster
-from multiraft.config import HostConfig
+from multiraft.config import HostConfig, Unset
 from multiraft.ranges import Abort, Conflict
 from multiraft.testing.simulator.network import FleetNetwork
 from multiraft.testing.simulator.node import NodeProcess, simulated_threads, without_real_resources
@@ -138,7 +138,7 @@ class Run(ABC, Generic[H]):
                 tick_interval_s=0.05,
                 election_ticks=5,
                 leader_wait_s=2.0,
-                snapshot_interval_entries=self._random.choice((50, 10_000)),
+                snapshot_interval_entries=self._random.choice((50, Unset(10_000))),
                 snapshot_keep_entries=5,
             )
             self.network.add(host)

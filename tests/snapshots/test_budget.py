@@ -1,14 +1,20 @@
 """The host's log stays within one budget, however many groups share it and however old it is."""
 
+import pickle
+from copy import deepcopy
+
+import attrs
 import pytest
 
-from multiraft import StateMachine
+from multiraft import HostConfig, StateMachine
+from multiraft.config import Unset
 from multiraft.engine.groups.tail import Tail
 from multiraft.engine.snapshots import budget
 from multiraft.engine.snapshots.budget import GroupLogFacts, Pace, Step, decide
 from multiraft.messages import MessageType
 from multiraft.storage.index import STRIDE
 from tests.host.machines import Counter
+from tests.host.test_forced_merges import TERM, frozen_pair, go_on, hear
 from tests.scheduler.bench_host import Answer, BenchHost
 from tests.sim.stage import Stage
 
@@ -124,7 +130,10 @@ class RaisingLater(Counter):
         (Raising, {}, budget.NO_SNAPSHOTS),
         (RaisingLater, {}, budget.NO_SNAPSHOTS),
         (Counter, {"snapshot_keep_entries": 500}, budget.OWN_TAIL),
+        (Counter, {"snapshot_keep_entries": 1000}, budget.OWN_TAIL),
         (Counter, {"snapshot_interval_entries": 5000}, budget.OWN_INTERVAL),
+        (Counter, {"snapshot_interval_entries": 10_000}, budget.OWN_INTERVAL),
+        (Counter, {"snapshot_interval_bytes": 64 << 20}, budget.OWN_INTERVAL),
         (Counter, {"snapshot_interval_bytes": 1 << 30}, budget.OWN_INTERVAL),
     ],
 )
@@ -147,6 +156,76 @@ def test_a_group_whose_own_limit_equals_the_default_has_set_it():
     write(host, 80, size=2000)
     assert with_tail.raft.first_index == with_interval.raft.first_index == 2
     assert all(each.raft.first_index > 2 for each in others)
+
+
+def test_a_setting_stays_unset_in_copies_of_its_config():
+    config = HostConfig(data_dir="d", listen="h:1")
+    for copy in (attrs.evolve(config, drain_s=1), pickle.loads(pickle.dumps(config)), deepcopy(config)):
+        assert (copy.snapshot_keep_entries, type(copy.snapshot_keep_entries)) == (1000, Unset)
+
+
+@pytest.mark.parametrize("machine", [Counter, Durable])
+@pytest.mark.parametrize("long_tails", [1, GROUPS])
+def test_tails_that_exceed_the_budget_cause_no_stream_of_snapshots(machine, long_tails):
+    host = opened(machine)
+    groups = [*host.scheduler.groups.values()]
+    for group in groups[:long_tails]:
+        group.limits = {"snapshot_keep_entries": 100}
+    write(host, 110, size=2 * BUDGET // 100 // long_tails, groups=groups[:long_tails])
+    write(host, 100, size=1000)
+    syncs = []
+    for group in groups:
+        group.machine.sync = lambda: syncs.append(1)
+    if long_tails == 1:
+        groups.pop(0).limits = {"snapshot_keep_entries": 10_000}
+        write(host, 20, size=BUDGET // 10, groups=[host.scheduler.groups[1]])
+        syncs.clear()
+    for _ in range(200):
+        write(host, 1, size=1000, groups=groups)
+    assert host.store.usage().weight > BUDGET
+    assert 0 < len(syncs) < 200 * len(groups) / 10
+
+
+@pytest.mark.parametrize("machine", [Counter, Durable])
+@pytest.mark.parametrize("elections", [1, 3])
+async def test_a_reader_that_missed_no_proposal_can_resume(machine, elections):
+    host = opened(machine)
+    write(host, 30)
+    saved = host.scheduler.groups[1].applied
+    for _ in range(elections):
+        host = opened(machine, host.power_cut())
+    quiet, *others = host.scheduler.groups.values()
+    write(host, 100, size=2000, groups=others)
+    assert quiet.raft.first_index == saved + 1
+    write(host, 1, groups=[quiet])
+    entries, _ = await Tail.of(quiet).read(saved)
+    assert [each.index for each in entries] == [saved + elections + 1]
+
+
+def test_elections_alone_do_not_fill_the_log():
+    host = opened()
+    for _ in range(40):
+        host = opened(files=host.power_cut())
+    quiet, *others = host.scheduler.groups.values()
+    write(host, 100, size=2000, groups=others)
+    assert quiet.raft.first_index > quiet.applied
+
+
+def test_a_merge_gives_up_its_right_group_only_when_the_logged_state_is_durable():
+    host, left, _, unite = frozen_pair()
+    for _ in range(20):
+        hear(host, left, b"x")
+    index = hear(host, left, unite, committed=False)
+    host.scheduler._snapshots.logged_bytes_max = 16 << 10
+    host.hear(left, 2, MessageType.COMMIT, term=TERM, commit=index)
+    assert host.scheduler.shrinker.visit(left, 1 << 62)
+    host.passes()
+    assert left.log.snapshot_point.index < index == left.snapshot_index
+    host.tick()
+    host.snapshot_executor.run()  # the files' thread is quicker than the log's
+    assert not host.registry._env.departed.merged
+    go_on(host)
+    assert host.registry._env.departed.merged
 
 
 def test_a_durable_machine_needs_no_restore():
@@ -243,6 +322,8 @@ def test_a_member_that_never_catches_up_holds_twice_the_budget_or_twice_the_stat
     host = BenchHost(machines=lambda _: Padded(), max_log_bytes=BUDGET, segment_bytes=1 << 18)
     group = host.create(1, hosts=3)
     host.elect(group)
+    host.propose(group, b"x")
+    host.settle()
     host.acknowledge(group, 2)
     host.scheduler.want_snapshot(group, None)
     host.settle()
@@ -263,8 +344,12 @@ def test_a_member_that_never_catches_up_holds_twice_the_budget_or_twice_the_stat
 
 
 def test_the_budget_does_not_overtake_a_connected_member():
-    stage = Stage(snapshot_keep_entries=1000, max_inflight_messages=2)
+    stage = Stage(
+        snapshot_keep_entries=Unset(1000), snapshot_interval_entries=Unset(10_000), max_inflight_messages=2
+    )
     leader, late, _ = stage.cast()
+    for _ in range(20):
+        stage.write(leader)
     stage.hold((leader, late))
     for _ in range(50):
         stage.write(leader)

@@ -55,6 +55,7 @@ from multiraft.engine.host.upper import KeysTaken, Replaced, UpperField, UpperLa
 from multiraft.engine.liveness.stalls import StateStore
 from multiraft.engine.membership.joining import Opening
 from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.engine.snapshots.standing import durable_index
 from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import (
     ClusterMismatch,
@@ -852,7 +853,7 @@ class Host(RecoveryCalls):
         self._scheduler.check_call()
         group = self.group(group_id)
         merged_at = max((each.index for each in group.membership.unions), default=0)
-        if self._registry.is_taking_in(group_id) and group.snapshot_index < merged_at:
+        if self._registry.is_taking_in(group_id) and durable_index(group) < merged_at:
             # It reopens from its durable state, and could not repeat a merge whose other group has ended.
             remedy = "Repeat the call later" if group.failed is None else "Restart the host first"
             raise GroupFailed(f"group {group_id} has a merge that is not durable here yet. {remedy}")

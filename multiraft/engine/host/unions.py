@@ -23,6 +23,7 @@ from multiraft.engine.groups.unions import Union
 from multiraft.engine.groups.waiters import Nobody
 from multiraft.engine.membership.merges import Endings
 from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.engine.snapshots.standing import durable_index
 from multiraft.errors import GroupMerged, StorageFailed, StorageFull
 from multiraft.types import GroupId, Index
 
@@ -126,9 +127,10 @@ class _Ending(Nobody):
             return
         if left.failed is not None or left.applied < self._index:
             return  # it stopped: the next start goes on from what is on the disk
-        if left.snapshot_index >= self._index:
+        # In this order, or a power cut leaves the right group's state in neither group.
+        if durable_index(left) >= self._index:
             self.delete()
-        else:
+        elif left.snapshot_index < self._index:
             self._unions.scheduler.make_durable(left)
 
     def delete(self) -> None:

@@ -40,6 +40,12 @@ MEMBER_TIMES: Final = 2
 FULL_DISK_BYTES: Final = 1 << 20
 """On a full disk, so much log is worth any snapshot that fits."""
 
+OWN_ENTRIES_MIN: Final = 4
+OWN_ENTRIES_MAX: Final = 1000
+OWN_ENTRY_WEIGHT: Final = 4096
+"""A group keeps one of Raft's own entries behind its last proposal for so much of its share of the budget.
+They weigh about a tenth of that."""
+
 LOGGED_BYTES_MAX: Final = 16 << 10
 LOGGED_PART: Final = 0.125
 """States up to that size are written into the log, as long as all together stay within this part of it."""
@@ -131,6 +137,21 @@ def _why_too_large(facts: GroupLogFacts, free_bytes: int | None) -> str | None:
     if facts.state_bytes and facts.state_bytes >= free_bytes // 2:
         return NO_ROOM
     return LARGE_STATE if facts.weight < min(FULL_DISK_BYTES, 2 * facts.state_bytes) else None
+
+
+def frees_enough(*, freed: int, weight: int, hurries: bool, budget: int, groups: int) -> bool:
+    """Whether dropping so much of a group's log, which has `weight`, is worth a snapshot or a record.
+
+    A host that cannot get within its budget, because of long tails, visits each group several times a second.
+    That must cost no more than the rounds that its writes call for.
+    """
+    least = max(SNAPSHOT_WEIGHT, ROUND_PART * budget / groups if hurries else 0)
+    return freed >= min(weight / 2, least)
+
+
+def own_entries_max(budget: int, groups: int) -> int:
+    """How many of Raft's own entries a group keeps for readers, behind its last proposal."""
+    return max(OWN_ENTRIES_MIN, min(OWN_ENTRIES_MAX, budget // groups // OWN_ENTRY_WEIGHT))
 
 
 def waits_for_member(*, lacks: int, state_bytes: int, weight: int, budget: int) -> bool:

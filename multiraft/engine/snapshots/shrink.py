@@ -11,8 +11,8 @@ from multiraft.counts import count
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.snapshots import budget
-from multiraft.engine.snapshots.budget import GroupLogFacts, Pace, Step, decide
-from multiraft.engine.snapshots.tails import has_own_interval, held, own_tail
+from multiraft.engine.snapshots.budget import Decision, GroupLogFacts, Pace, Step, decide
+from multiraft.engine.snapshots.tails import has_own_interval, held, last_proposal, own_tail
 from multiraft.engine.snapshots.take import Snapshots
 from multiraft.interfaces import LogStore
 from multiraft.types import GroupId
@@ -76,7 +76,7 @@ class LogShrinker:
 
     def visit(self, group: Group, horizon: int) -> bool:
         """Have the group give up its entries before that place in the log. Returns whether it does."""
-        host, snapshots = self._host, self._snapshots
+        snapshots = self._snapshots
         self._holders.pop(group.id, None)
         if not (old := group.log.last_before(horizon)):
             return False
@@ -87,7 +87,7 @@ class LogShrinker:
             reason, acts = budget.BUSY, False
         else:
             facts = self._facts(group, old)
-            decision = decide(facts, host.disk_free_bytes if host.disk_full else None)
+            decision = self._decide(group, facts)
             reason, acts = decision.reason, decision.step is Step.SNAPSHOT
             if acts:
                 grown = 0 if group.machine.snapshot_on_demand else group.bytes_since_snapshot
@@ -99,6 +99,24 @@ class LogShrinker:
         if reason is not None:
             self._holders[group.id] = group.log.weight_after(0), reason
         return acts
+
+    def _decide(self, group: Group, facts: GroupLogFacts) -> Decision:
+        host, limit = self._host, self._usage.budget
+        decision = decide(facts, host.disk_free_bytes if host.disk_full else None)
+        if decision.step is Step.KEEP:
+            return decision
+        index = last_proposal(group, decision.index, budget.own_entries_max(limit, len(host.groups)))
+        weight = group.log.weight_after(0)
+        is_worth_it = host.disk_full or budget.frees_enough(
+            freed=weight - group.log.weight_after(index),
+            weight=weight,
+            hurries=self._snapshots.costs.hurries,
+            budget=limit,
+            groups=len(host.groups),
+        )
+        return Decision(
+            decision.step if index > facts.base and is_worth_it else Step.KEEP, index, decision.reason
+        )
 
     def _facts(self, group: Group, old: int) -> GroupLogFacts:
         is_full, durable = self._host.disk_full is not None, group.machine.snapshot_on_demand

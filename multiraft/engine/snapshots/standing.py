@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from multiraft.engine.groups.contract import applied_of
+from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.halves import HALF_INDEX
 from multiraft.engine.groups.members import Change
 from multiraft.engine.groups.meta import GroupMeta
@@ -102,6 +103,18 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
             "hosts have the group, you can instead remove it here, and this member from it, and join again"
         )
     return Standing(file, max(applied, point), restore=False)
+
+
+def durable_index(group: Group) -> Index:
+    """Up to here the group's state outlasts a power cut without its entries.
+
+    `snapshot_index` may be ahead of that: a small state is durable only with its compaction record.
+    """
+    if group.machine.snapshot_on_demand:
+        return group.snapshot_index
+    file = group.snapshot_file
+    stored = max(group.log.snapshot_point.index, 0 if file is None else file.snapshot.index)
+    return min(group.snapshot_index, stored)
 
 
 def lacks_nothing(log: GroupLog, applied: Index, point: Index) -> bool:

@@ -5,15 +5,12 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 
-import attrs
-
-from multiraft.config import HostConfig
+from multiraft.config import Unset
 from multiraft.engine.groups.group import Group
 from multiraft.engine.raft.progress import ProgressState
 from multiraft.engine.raft.trace import RaftRole
+from multiraft.errors import CorruptRecord
 from multiraft.types import Index
-
-_DEFAULTS = attrs.fields(HostConfig)
 
 TAIL_BYTES = 16 << 20
 HELD_INTERVALS = 20
@@ -26,7 +23,7 @@ snapshots."""
 def tail_start(group: Group, point: Index, kept: int) -> Index:
     """The default tail is also limited in bytes, unless a member is known to lack more."""
     start, log = point - kept, group.log
-    if kept != _DEFAULTS.snapshot_keep_entries.default:
+    if not kept or own_tail(group) is not None:
         return start
     limit = log.bytes_after(point) + TAIL_BYTES
     if log.bytes_after(max(start, 0)) <= limit:
@@ -37,20 +34,35 @@ def tail_start(group: Group, point: Index, kept: int) -> Index:
     return max(start, min([fits, *matched]))
 
 
+def is_set(group: Group, name: str) -> bool:
+    """Whether the program has set this limit, for the group or for its host."""
+    return group.limits.get(name) is not None or not isinstance(getattr(group.host.config, name), Unset)
+
+
 def own_tail(group: Group) -> int | None:
     """`snapshot_keep_entries`, if the program has set it."""
-    kept = group.limit("snapshot_keep_entries")
-    is_set = kept != _DEFAULTS.snapshot_keep_entries.default
-    return kept if is_set or group.limits.get("snapshot_keep_entries") is not None else None
+    return group.limit("snapshot_keep_entries") if is_set(group, "snapshot_keep_entries") else None
 
 
 def has_own_interval(group: Group) -> bool:
-    return (
-        group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
-        or group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
-        or group.limits.get("snapshot_interval_entries") is not None
-        or group.limits.get("snapshot_interval_bytes") is not None
-    )
+    return is_set(group, "snapshot_interval_entries") or is_set(group, "snapshot_interval_bytes")
+
+
+def last_proposal(group: Group, index: Index, most: int) -> Index:
+    """Where to cut instead of at `index`, so that a reader that has missed no proposal can resume.
+
+    It resumes at a proposal's index. So Raft's own entries stay until the next proposal goes, unless there
+    are more than `most` of them.
+    """
+    base = group.raft.first_index - 1
+    for at in range(index, max(base, index - most - 1), -1):
+        try:
+            (run,) = group.log.runs(at, at, 0)
+        except CorruptRecord:
+            return at  # nobody can read it
+        if run.origin and not run.kind:
+            return at
+    return base if index - base <= most else index
 
 
 def held(group: Group, point: Index, *, for_budget: bool = False) -> Iterator[Index]:

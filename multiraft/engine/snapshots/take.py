@@ -28,7 +28,6 @@ from itertools import chain
 
 import attrs
 
-from multiraft.config import HostConfig
 from multiraft.engine.groups.contract import applied_of, inner, misgiving, restore
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.guard import WRITING, failure_in
@@ -47,7 +46,7 @@ from multiraft.engine.snapshots.batches import FileBatches
 from multiraft.engine.snapshots.budget import Costs
 from multiraft.engine.snapshots.files import KeptFiles, budget_deletes
 from multiraft.engine.snapshots.standing import lacks_nothing
-from multiraft.engine.snapshots.tails import has_own_interval, held, own_tail, tail_start
+from multiraft.engine.snapshots.tails import has_own_interval, held, is_set, own_tail, tail_start
 from multiraft.errors import (
     NO_ROOM,
     MultiraftError,
@@ -78,9 +77,6 @@ EARLY_MAX = 16
 EARLY_SAVES_S = 0.1
 EARLY_BYTES_PER_S = 4 << 20
 """An early snapshot must save `EARLY_SAVES_S`, and a second for so many bytes: many times what it costs."""
-
-
-_DEFAULTS = attrs.fields(HostConfig)
 
 
 class _NoRoom(StorageFull):
@@ -193,7 +189,7 @@ class Snapshots:
     def interval_ended(self, group: Group) -> None:
         """Take an automatic snapshot, unless it would write more than the log it replaces (thesis §5.1.2).
 
-        Intervals that the application changed are followed exactly. A durable machine writes no file.
+        Intervals that the application has set are followed exactly. A durable machine writes no file.
         """
         if (taking := self._active.get(group)) is not None:
             taking.overdue_since = group.snapshot_index
@@ -204,8 +200,8 @@ class Snapshots:
             file is None
             or group.machine.snapshot_on_demand
             or written + entries * ENTRY_OVERHEAD_BYTES >= self._regular_bytes.get(group, file.file_bytes)
-            or entries >= group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
-            or written >= group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
+            or (entries >= group.snapshot_interval_entries and is_set(group, "snapshot_interval_entries"))
+            or (written >= group.snapshot_interval_bytes and is_set(group, "snapshot_interval_bytes"))
         ):
             self.due(group)
 
