@@ -225,6 +225,9 @@ class StateMachine:
         With it, `open_cluster` splits a range above `split_bytes` and merges only small ones. Called on the
         leader like `query`, at most once a second and only after a change, so keep it cheap. If it raises,
         the error is logged and the range is neither split by size nor merged.
+
+        With `snapshot_on_demand`, any replica also calls it now and then while a member is behind, to keep
+        entries for that member where they are smaller than the state.
         """
         return None
 
@@ -492,7 +495,7 @@ class SnapshotFile:
     received: bool = attrs.field(default=False, eq=False)
     """It came from another host, so the log here may not have got that far yet."""
     for_budget: bool = attrs.field(default=False, eq=False)
-    """Only the log's budget wanted it, so it goes as soon as the log has left it behind."""
+    """Only the log's budget or a transfer wanted it, so it goes as soon as the group can do without it."""
     data: bytes = attrs.field(default=b"", eq=False, repr=False)
     """The file's bytes, if it was made from a `LoggedState`. Then `path` only names its segment."""
 
@@ -539,7 +542,10 @@ class SnapshotStore(Protocol):
         """As `write` for each, in step, so that the file system can share its work for the syncs."""
 
     def drop_outdated(self, file: SnapshotFile) -> None:
-        """Delete a file of the budget's. The log's durable snapshot point is above it."""
+        """Delete a file that is `for_budget` or `received`, and that no restart needs."""
+
+    def in_memory(self, data: bytes) -> SnapshotFile:
+        """Verify the bytes of a small file that another host has sent. No I/O. Raises: ValueError."""
 
     def read(self, file: SnapshotFile) -> Iterator[bytes]:
         """The state machine's chunks. Raises: SnapshotInvalid, at the first damaged chunk."""
@@ -550,10 +556,11 @@ class SnapshotStore(Protocol):
         Raises: SnapshotInvalid when they are not what was written: at the end, and only if `offset` is 0.
         """
 
-    def sink(self, offer: SnapshotOffer, beside: int = 0) -> SnapshotSink:
+    def sink(self, offer: SnapshotOffer, beside: int = 0, promised: int = 0) -> SnapshotSink:
         """Where a received file goes. Called in the host's thread: it waits for no disk.
 
-        Raises: StorageFull when it does not fit with so many bytes `beside` it: the leader offers it again.
+        Raises: StorageFull when it does not fit with so many bytes `beside` it, after the other transfers
+            and the bytes `promised` to restores: the leader offers it again.
         """
 
     def prune(
@@ -567,8 +574,8 @@ class SnapshotStore(Protocol):
     ) -> None:
         """Delete all but the newest file and `keep` older ones, and those whose paths are `needed`.
 
-        A newest file that stands below the index `below` is one of the older ones. The budget's files are
-        not counted, and go if they stand below the index `point`.
+        A newest file that stands below the index `below` is one of the older ones. The budget's files and
+        received ones are not counted, and go if they stand below the index `point`.
         """
 
     def remove(self, group: GroupId) -> None:

@@ -7,7 +7,7 @@ would stop at the entry, or not answer. See `Replica.older_host`.
 from typing import Final
 
 PROTOCOL_OLDEST: Final = 1
-PROTOCOL_NEWEST: Final = 13
+PROTOCOL_NEWEST: Final = 14
 """The versions that this release speaks."""
 
 # Every release with a compatible hello speaks version 7 or later, so what came before needs no check.
@@ -28,3 +28,6 @@ EXPORTS_PROTOCOL: Final = 10  # exporting a snapshot from another host
 PARENTS_PROTOCOL: Final = 11  # `Table.check_parents`
 APPLY_LAG_PROTOCOL: Final = 12  # slow state machines in a `Reading`
 MOMENTS_PROTOCOL: Final = 13  # proposals with a time and a seed
+STATES_PROTOCOL: Final = 14  # a snapshot that is in the log travels in a message
+ARREARS_PROTOCOL: Final = 14  # leaders tell a host how much it lacks
+RESTORED_PROTOCOL: Final = 14  # group records of format 8, after which no host can go back

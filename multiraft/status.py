@@ -154,6 +154,7 @@ class StoppedReplica:
     reason: str
 
 
+@gained_fields
 @attrs.frozen
 class HostShare:
     """One host's replicas and leaderships among the reporting host's groups."""
@@ -165,6 +166,10 @@ class HostShare:
     """Seconds unreachable, or None if reachable."""
     refused: str | None = None
     """Why a running host cannot communicate, such as an expired certificate, or None."""
+    lacks_groups: int = attrs.field(default=0, kw_only=True)
+    """Groups led by the reporting host in which this one gets a backlog or a snapshot."""
+    lacks_bytes: int = attrs.field(default=0, kw_only=True)
+    """About how much it has yet to get of them."""
 
 
 @gained_fields
@@ -224,6 +229,8 @@ class HostHealth:
     """While this host is overloaded: `cpu`, `disk`, or a group as in `group 7`."""
     calls_time_out: bool = attrs.field(default=False, kw_only=True)
     """Whether callers give up in that overload. They do not in a bulk load, which only waits its turn."""
+    behind_bytes: int = attrs.field(default=0, kw_only=True)
+    """About how much this host has yet to get of the groups that are `behind`, according to their leaders."""
 
     @property
     def overload(self) -> str | None:

@@ -1,7 +1,7 @@
 """The snapshot files of a host: `<data_dir>/snapshots/<group>/<index>-<term>.snap`.
 
 Those received from another host are called `<index>-<term>-<start of the digest>.snap`, and those that
-only the log's budget wanted `<index>-<term>-budget.snap`.
+only the log's budget or a transfer wanted `<index>-<term>-budget.snap`.
 
 Writing and receiving both end the same way: the bytes are synced under a temporary name, then
 renamed, then the folder is synced. A file with the final name is therefore whole, unless the disk
@@ -96,7 +96,10 @@ class SnapshotFiles:
         self._root = f"{data_dir}/snapshots"
         if not files.exists(self._root):
             files.make_folder(self._root)
+        if not files.list(self._root):  # also after a kill between the two
             files.sync_folder(data_dir)
+        self.receiving: dict[FileSink, int] = {}
+        """Open sinks, and the room that each needs in all."""
         self._new: set[str] = set()
         """Folders that a power cut may take: nothing has its final name in them yet."""
         for group in self.groups():
@@ -179,7 +182,7 @@ class SnapshotFiles:
 
     def drop_outdated(self, file: SnapshotFile) -> None:
         """Not synced: a file that a power cut brings back goes at the next start."""
-        assert file.for_budget
+        assert file.for_budget or file.received
         with suppress(FileNotFoundError):
             self._files.remove(file.path)
 
@@ -200,6 +203,18 @@ class SnapshotFiles:
             iter(SnapshotReader(BytesFile(file.data))) if file.data else read_chunks(self._files, file.path)
         )
 
+    def in_memory(self, data: bytes) -> SnapshotFile:
+        """Raises: ValueError."""
+        if type(data) is not bytes or len(data) > _RAW_BYTES:
+            raise ValueError("it is not a small snapshot")
+        reader = SnapshotReader(BytesFile(data))
+        for _ in reader:
+            pass
+        head = reader.head
+        return SnapshotFile(
+            "", head.group, head.generation, head.snapshot, len(data), head.digest, True, data=data
+        )
+
     def raw(self, file: SnapshotFile, offset: int) -> Iterator[bytes]:
         """The file's bytes from `offset` on, in pieces of 256 KiB.
 
@@ -211,11 +226,11 @@ class SnapshotFiles:
         except ValueError as error:
             raise SnapshotInvalid(f"{file.path}: {error}") from None
 
-    def sink(self, offer: SnapshotOffer, beside: int = 0) -> FileSink:
+    def sink(self, offer: SnapshotOffer, beside: int = 0, promised: int = 0) -> FileSink:
         """Where the bytes of `offer` go. What an earlier try left of the same file is kept.
 
         Raises: StorageFull when there is no room for the rest, and so many bytes `beside` it; then nothing of
-            it is kept.
+            it is kept. Also when that room is `promised`, or needed by other transfers.
         """
         folder, free = self._make_folder(offer.group), self._free()
         free -= self._spared(free)
@@ -228,6 +243,13 @@ class SnapshotFiles:
                 f"a snapshot of group {offer.group} needs {missing >> 20} MiB more, and the disk of "
                 f"{self._data_dir} has {free >> 20} MiB for it"
             )
+        others = sum(size - each.offset for each, size in [*self.receiving.items()])
+        if missing + others + promised > free:
+            sink.abort()
+            raise StorageFull(
+                f"other snapshots need the room on the disk of {self._data_dir}; try again later"
+            )
+        self.receiving[sink] = offer.file_bytes + beside
         return sink
 
     def drop_received(self, folder: str, but: str = "") -> None:
@@ -255,17 +277,15 @@ class SnapshotFiles:
         """Delete all but the newest file and `keep` older ones, and those whose paths are `needed`.
 
         A newest file that stands below the index `below` is one of the older ones. Paths in `spent` go
-        even if fewer than `keep` remain. The budget's files are not counted, and go if they stand below the
-        index `point`.
+        even if fewer than `keep` remain. The budget's files and received ones are not counted, and go if they
+        stand below the index `point`.
         """
         folder, names = self._folder(group), self._names(group)
         kept = set(needed)
-        outdated = [
-            f"{folder}/{name}" for name in names if name.endswith(_BUDGET) and _index_of(name) < point
-        ]
+        outdated = [f"{folder}/{name}" for name in names if _is_temporary(name) and _index_of(name) < point]
         gone = {*spent, *outdated} - kept
         old = [name for name in names if f"{folder}/{name}" in gone]
-        names = [name for name in names if name not in old and not name.endswith(_BUDGET)]
+        names = [name for name in names if name not in old and not _is_temporary(name)]
         if names and _index_of(names[0]) >= below:
             keep += 1
         old += [name for name in names[keep:] if f"{folder}/{name}" not in kept]
@@ -413,6 +433,7 @@ class FileSink:
 
     def abort(self) -> None:
         """Close the file; what was written stays for a resume, until the host is started again."""
+        self._store.receiving.pop(self, None)
         if self._opened is not None:
             self._opened.close()
             self._opened = None
@@ -447,6 +468,10 @@ def read_chunks(files: Files, path: str) -> Iterator[bytes]:
         raise SnapshotInvalid(f"{path}: no such file") from None
     except ValueError as error:
         raise SnapshotInvalid(f"{path}: {error}") from None
+
+
+def _is_temporary(name: str) -> bool:
+    return name.count("-") > 1
 
 
 def _index_of(name: str) -> int:

@@ -40,6 +40,7 @@ HEALTH: Final = Record(
         Field("under_replicated", COUNT, "Groups that lack a replica, including those at risk."),
         Field("incomplete_ranges", COUNT, "Ranges of the whole cluster that still wait for replicas."),
         Field("behind", COUNT, "Groups whose local replica is catching up."),
+        Field("behind_bytes", COUNT, "About how much they have yet to get, according to their leaders."),
         Field(
             "hosts",
             Many(
@@ -51,6 +52,8 @@ HEALTH: Final = Record(
                         Field("leading", COUNT, "Counted among this host's groups."),
                         Field("silent_s", Maybe(_SECONDS), "Seconds unreachable, or null if reachable."),
                         Field("refused", Maybe(Text()), "Why a running host is refused, or null."),
+                        Field("lacks_groups", COUNT, "Groups led here in which it is catching up."),
+                        Field("lacks_bytes", COUNT, "About how much it has yet to get of them."),
                     ),
                 ),
                 HOSTS_MAX,

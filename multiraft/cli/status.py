@@ -338,6 +338,13 @@ def verdict_line(health: dict[str, Any]) -> str:
         told.append(f"{_named(slow)} {'is' if len(slow) == 1 else 'are'} slow")
     data = without_directory(health)
     told += [f"{number:,} of {count(data['groups'], 'group')} {what}" for number, what in _problems(data)]
+    if behind_bytes := health.get("behind_bytes"):
+        told.append(f"this host still lacks {_mib(behind_bytes)}")
+    told += [
+        f"{each['address']} still lacks {_mib(each['lacks_bytes'])} in {count(groups, 'group')} led here"
+        for each in health["hosts"]
+        if (groups := each.get("lacks_groups"))
+    ]
     if elsewhere := health.get("stopped_replicas", [])[health["stopped"] :]:
         told.append(
             f"replicas are stopped on {' and '.join(sorted({each['address'] for each in elsewhere}))}"

@@ -132,6 +132,12 @@ class File:
     def free_bytes(self) -> int:
         return shutil.disk_usage(os.path.dirname(self._path)).free
 
+    def size(self) -> int:
+        """Of the file and its WAL. Any thread may ask."""
+        return sum(
+            os.path.getsize(each) for each in (self._path, f"{self._path}-wal") if os.path.exists(each)
+        )
+
     def wal_bytes(self) -> int:
         with self._lock:
             return 0 if self._db is None else os.path.getsize(f"{self._path}-wal")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -246,6 +246,9 @@ class SqliteMachine(StateMachine):
 
     def sync(self) -> None:
         self.__file.sync()
+
+    def _multiraft_measure(self) -> Callable[[], int]:
+        return self.__file.size
 
     def snapshot(self) -> Iterable[bytes]:
         return self.__file.captured(self.__file.pages)

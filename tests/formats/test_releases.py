@@ -67,6 +67,7 @@ OPT_INS = {
     "hook looked up: min_machine_threads": "multiraft_hooks",
     "hook StateMachine: multiraft_hooks": "itself: it has the project's name",
     "hook looked up: multiraft_hooks": "itself",
+    "hook looked up: _multiraft_measure": "itself: it has the project's name",
     "hook looked up: _multiraft_wants_moments": "itself: it has the project's name",
 }
 """For each hook that a release lacked: what an application sets before the engine uses that name."""

@@ -19,6 +19,7 @@ from multiraft.engine.host.farewell import CLOSES
 from multiraft.engine.host.identity import start_identity
 from multiraft.engine.membership.failures import Failures
 from multiraft.engine.membership.witnesses import Testimony as Witness
+from multiraft.engine.snapshots.send import sendable
 from multiraft.errors import ClusterMismatch, MembershipRejected, NotMember
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Answer as Reply
@@ -335,7 +336,7 @@ def test_only_a_snapshot_of_this_generation_is_sent(off):
     host.scheduler.want_snapshot(host.group, Answer())
     host.settle()
     host.group.snapshot_file = attrs.evolve(host.group.snapshot_file, generation=GENERATION + off)
-    assert (host.raft.log.snapshot() is None) == bool(off)
+    assert (sendable(host.group) is None) == bool(off)
 
 
 @pytest.mark.parametrize("off", [-1, 1])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -10,15 +10,16 @@ import attrs
 
 from multiraft.engine.environment import MemoryDeparted
 from multiraft.engine.groups.group import Group
-from multiraft.engine.groups.log_reader import LogReader
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.host.halves import Halves, _Birth
 from multiraft.engine.liveness import elections
 from multiraft.engine.liveness.elections import Elections
 from multiraft.engine.membership.founders import Founders
 from multiraft.engine.membership.splits import Splits
-from multiraft.errors import GroupExists, SnapshotUnavailable
-from multiraft.messages import Hello, HostMessage, Message, MessageType, Snapshot
+from multiraft.engine.snapshots import send
+from multiraft.errors import GroupExists
+from multiraft.interfaces import SnapshotFile
+from multiraft.messages import Hello, HostMessage, Message, MessageType
 from multiraft.types import GroupId
 from tests.sim.address_mutants import SHOWN_BY
 from tests.sim.members import Unheard
@@ -108,17 +109,13 @@ def no_state_is_kept_from_before_a_split() -> Iterator[None]:
 @planted
 def snapshots_from_before_a_split_are_not_sent() -> Iterator[None]:
     """Only one from behind the last change of members will do: a split is one, too."""
-    real: Callable[[LogReader], Snapshot] = LogReader.snapshot
+    real = send.sendable
 
-    def snapshot(self: LogReader) -> Snapshot:
-        found = real(self)
-        assert self._group is not None
-        if found.index < self._group.membership.version:
-            self._group.host.want_snapshot(self._group, None)
-            raise SnapshotUnavailable("it is from before the last change")
-        return found
+    def sendable(group: Group) -> SnapshotFile | None:
+        file = real(group)
+        return None if file is None or file.snapshot.index < group.membership.version else file
 
-    with replaced(LogReader, "snapshot", snapshot):
+    with replaced(send, "sendable", sendable):
         yield
 
 

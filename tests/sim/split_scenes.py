@@ -236,7 +236,7 @@ def a_programs_snapshot_from_just_before_a_split_is_not_written_again() -> None:
     stage.until(lambda: group.snapshot_file is not None)
     b.work_stuck_until = stage.world.now + 5 * stage.election_s
     _writes(stage, a, _divide(stage, a), 20 * stage.election_s)
-    _require(not a.scheduler._snapshots.files._uncounted.get(group), "it stays the program's")
+    _require(not group.snapshot_file.for_budget, "it stays the program's")
 
 
 @contextmanager

@@ -108,7 +108,7 @@ def nothing_disturbs_an_install(host: SimHost, group: Group) -> None:
     scheduler = host.scheduler
     assert scheduler is not None
     if not host.disk_failing:
-        for path in scheduler._snapshots.files.pinned.get(group, ()):
+        for path in (each.path for each in scheduler._snapshots.files.pinned.get(group, ())):
             if not host.files.exists(path):
                 raise Violation(f"{host.name}: group {group.id} is to install {path}, which is gone")
     # A split or merge sets `restoring` too. Until it and the entries behind it are applied, the snapshot

@@ -322,7 +322,7 @@ def test_a_member_that_never_catches_up_holds_twice_the_budget_or_twice_the_stat
     host = BenchHost(machines=lambda _: Padded(), max_log_bytes=BUDGET, segment_bytes=1 << 18)
     group = host.create(1, hosts=3)
     host.elect(group)
-    host.propose(group, b"x")
+    host.propose(group, bytes(BUDGET // 3 if state_bytes else 1))  # too much to keep for member 3
     host.settle()
     host.acknowledge(group, 2)
     host.scheduler.want_snapshot(group, None)

@@ -298,6 +298,7 @@ def test_a_transfer_writes_one_file_and_leaves_only_those_that_were_asked_for() 
     for _ in range(3):
         write()
         index = group.applied
+        host.scheduler._snapshots.spare.hold(group)  # as a transfer does
         with patch.object(host, "snapshot_executor", HeldExecutor()):  # the real one stands still
             for _ in range(3):
                 host.scheduler.want_snapshot(group, None)
@@ -305,9 +306,9 @@ def test_a_transfer_writes_one_file_and_leaves_only_those_that_were_asked_for() 
                 write()
         host.settle()
         assert [each.snapshot.index for each in store.files(7)] == [index, asked.value.snapshot.index]
-    host.scheduler.make_durable(group)
-    host.settle()
-    assert [each.path for each in store.files(7)] == [asked.value.path]
+        host.scheduler._snapshots.spare.release(group)
+        host.settle()
+        assert [each.path for each in store.files(7)] == [asked.value.path]
 
 
 def test_the_log_is_kept_for_a_member_that_lags_behind_its_snapshot():

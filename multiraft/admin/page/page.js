@@ -178,6 +178,8 @@ function drawVerdict(health) {
   const silent = health.hosts.filter((host) => host.silent_s !== null);
   const data = withoutDirectory(health);
   const lines = problems(data).map(([count, what]) => `${number(count)} of ${counted(data.groups, "group")} ${says(count, "is", "are")} ${what}`);
+  if (health.behind_bytes) lines.push(`This host still lacks ${bytes(health.behind_bytes)}`);
+  lines.push(...health.hosts.filter((host) => host.lacks_groups).map((host) => `${host.address} still lacks ${bytes(host.lacks_bytes)} in ${counted(host.lacks_groups, "group")} led here`));
   if (health.directory) lines.push(...problems(health.directory).map(([, what]) => `The directory group is ${what}`));
   if (health.incomplete_ranges) lines.push(`${counted(health.incomplete_ranges, "range")} ${says(health.incomplete_ranges, "has", "have")} too few replicas`);
   lines.push(...(health.stopped_replicas ?? []).slice(0, 5).map((each) => `Group ${each.group} is stopped on ${each.address}: ${each.reason}`));

@@ -14,7 +14,7 @@ import cbor2
 from multiraft import cbor
 from multiraft.errors import LaterVersion
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 """The newest that this version reads."""
 
 SHARED_MAX: Final = 1024

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from multiraft.errors import SnapshotUnavailable
 from multiraft.messages import ConfState, HardState, Run, Snapshot
 from multiraft.types import Index, Term
 
@@ -48,16 +47,5 @@ class LogReader:
         return self._log.changed_at()
 
     def snapshot(self) -> Snapshot:
-        group = self._group
-        if group is not None:
-            file = group.snapshot_file or self._log.state_file()
-            # A file below the compaction point would leave a gap that no entry can fill.
-            # Nor would a member take one from before it was added: it is not in it. One from before any other
-            # change will do. It must: after a split there may be no later one for a while, and what that
-            # waits for may be the very member that needs one (membership/splits.py).
-            needed = max(self._log.first_index() - 1, group.membership.added)
-            # Nor does anybody take one of the generation before the group was forced to go on (forced.py).
-            if file is not None and file.generation == group.generation and file.snapshot.index >= needed:
-                return file.snapshot
-            group.host.want_snapshot(group, None)
-        raise SnapshotUnavailable("no snapshot of the group yet; one was asked for")
+        """Stands for the one that the member gets when its turn has come (snapshots/send.py)."""
+        return self._log.snapshot_point

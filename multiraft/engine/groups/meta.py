@@ -19,6 +19,7 @@ FORMER_MAX = 64
 SPARED_SINCE = 6
 """The format that has `GroupMeta.spared`."""
 SUSPECTS_SINCE = 7
+RESTORED_SINCE = 8
 
 
 class Origin(enum.IntEnum):
@@ -56,6 +57,9 @@ class GroupMeta:
     """The replicas that a consistency check found to differ."""
     replacing: bool = False
     """They are exported. Once they are removed, a cluster rebuilds them."""
+    restored: tuple[Index, Index] | None = None
+    """A durable machine whose `applied_index` is the first of these has all entries up to the second,
+    although the log cannot show that (snapshots/spare.py)."""
 
     def counts(self, generation: int, index: Index) -> bool:
         """Whether a snapshot of `generation` at `index` is of this group's history."""
@@ -69,7 +73,7 @@ class GroupMeta:
     def forced(self, member_id: MemberId, generation: int, last: Index) -> GroupMeta:
         """As a new generation begins behind entry `last`. Whoever was a member is a stranger now."""
         former = dict([*self.former.items(), (self.generation, last)][-FORMER_MAX:])
-        return GroupMeta(member_id, generation, self.limits, former=former)
+        return GroupMeta(member_id, generation, self.limits, former=former, restored=self.restored)
 
     @cached_property
     def encoded(self) -> bytes:
@@ -80,9 +84,11 @@ class GroupMeta:
         former = list(self.former.items())
         rest: tuple[object, ...] = former, dict(self.hosts), self.forgotten
         since = 1
-        if self.suspects:
+        if self.suspects or self.restored:
             mismatch = encode_members(self.suspects), self.replacing
             rest, since = (*rest, int(self.origin), self.spared, *mismatch), SUSPECTS_SINCE
+            if self.restored:
+                rest, since = (*rest, self.restored), RESTORED_SINCE
         elif self.spared:
             rest, since = (*rest, int(self.origin), self.spared), SPARED_SINCE
         elif self.origin:
@@ -99,7 +105,8 @@ class GroupMeta:
         try:
             fields = unpack(data, "a group's metadata")
             member_id, generation, limits, removed, former, hosts, forgotten, *more = fields
-            origin, spared, suspects, replacing = filled(more, 0, 0, (), False)
+            origin, spared, suspects, replacing, restored = filled(more, 0, 0, (), False, None)
+            applied, reached = restored or (0, 0)
             return GroupMeta(
                 int(member_id),
                 int(generation),
@@ -112,6 +119,7 @@ class GroupMeta:
                 int(spared),
                 decode_members(suspects),
                 bool(replacing),
+                None if restored is None else (int(applied), int(reached)),
             )
         except (AttributeError, TypeError, ValueError) as error:
             raise ValueError(f"not a group's metadata: {error}") from None

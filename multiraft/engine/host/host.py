@@ -54,6 +54,7 @@ from multiraft.engine.host.tombstones import Tombstones
 from multiraft.engine.host.upper import KeysTaken, Replaced, UpperField, UpperLayers, WhyClosed
 from multiraft.engine.liveness.stalls import StateStore
 from multiraft.engine.membership.joining import Opening
+from multiraft.engine.peers.arrears import Owed
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.engine.snapshots.standing import durable_index
 from multiraft.error_kinds import Kind, kind_of
@@ -1057,10 +1058,13 @@ class Host(RecoveryCalls):
         A `cached` one may be 10 s old, and misses hung hosts that exchange no heartbeats with this one.
         """
         health = await self._health.look(CACHED_S if cached else 0.0)
-        hosts = [
-            each if each.silent_s is None else attrs.evolve(each, refused=self._why_unheard(each.address))
-            for each in health.hosts
-        ]
+        arrears, hosts = self._scheduler.arrears, []
+        for each in health.hosts:
+            owed = arrears.owed.get(each.address, Owed())
+            refused = None if each.silent_s is None else self._why_unheard(each.address)
+            hosts.append(
+                attrs.evolve(each, refused=refused, lacks_groups=owed.groups, lacks_bytes=owed.bytes)
+            )
         watches = [each for each in (self._transport.certificates, self.http_certificates) if each]
         limited_by, queue_delay_s = self._scheduler.admission.overload()
         return attrs.evolve(
@@ -1073,6 +1077,7 @@ class Host(RecoveryCalls):
                 *(text for each in watches for text in each.warnings()),
             ),
             hosts=tuple(hosts),
+            behind_bytes=arrears.own_bytes() if health.behind else 0,
             stopped_replicas=(*health.stopped_replicas, *self.upper.stopped_elsewhere())[:TROUBLES_MAX],
             missing_functions=self.upper.missing_functions(),
             serves_nothing=self.upper.serves_nothing(),

@@ -21,7 +21,7 @@ from multiraft.engine.host.halves import Halves
 from multiraft.engine.host.unions import Unions
 from multiraft.engine.raft.core import CoreConfig, Raft
 from multiraft.engine.scheduler.scheduler import Scheduler
-from multiraft.engine.snapshots.standing import INITIAL_INDEX, Standing, standing_of
+from multiraft.engine.snapshots.standing import INITIAL_INDEX, Standing, is_left_over, standing_of
 from multiraft.errors import (
     ConfigError,
     GroupExists,
@@ -150,7 +150,7 @@ class Registry:
                         machine = self._replace(log.group, machine)
                     standing = restored
                     for file in files:
-                        if file.for_budget and file.snapshot.index < log.snapshot_point.index:
+                        if is_left_over(file, standing, log, machine):
                             self._env.snapshots.drop_outdated(file)
         except MultiraftError as error:
             # `restore` may have raised it, with any text.
@@ -197,6 +197,7 @@ class Registry:
         group = self._open(log, machine, standing.index, restarted=True)
         if standing.file is not None and not standing.file.data:  # one in the log is read back when needed
             group.snapshot_file = standing.file
+            self._scheduler.file_found(group)
         if group.failed is group.removed is None and group.raft.conf_state().voters == (group.member_id,):
             group.raft.campaign()  # no other member can lead, so there is nothing to wait for
             self._scheduler.mark_dirty(group)

@@ -11,12 +11,14 @@ acknowledged. That is safe: to Raft, the answer was only delayed on the network.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final, Protocol
 
 import attrs
 
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
+from multiraft.engine.peers.arrears import Arrears
 from multiraft.engine.peers.peer import Peer
 from multiraft.engine.raft.progress import PROBE, SNAPSHOT, Progress
 from multiraft.engine.raft.trace import RaftRole
@@ -69,10 +71,13 @@ class _Queue:
 class CatchUp:
     """Holds back the answers that would start a catch-up, and releases them in turn."""
 
-    def __init__(self, host: HostState) -> None:
+    def __init__(self, host: HostState, arrears: Arrears) -> None:
         self._host = host
+        self._arrears = arrears
         self.queues: dict[Peer, _Queue] = {}
         """Empty while no follower is catching up."""
+        self.probe_answered: Callable[[], None] = lambda: None
+        """Set by the scheduler, for the queue of snapshots, which stands above."""
         self.yields_until = 0.0
         """Until then other work goes first. A write needs several passes, and each would start a backlog."""
 
@@ -86,6 +91,7 @@ class CatchUp:
             return False
         if not answer.reject and answer.index < progress.next - 1:
             return False  # it does not end the probe
+        self.probe_answered()
         # An answer that may commit something never waits. Snapshots have a queue of their own.
         if not raft.first_index - 1 <= _log_end(answer) < raft.committed:
             return False
@@ -93,6 +99,7 @@ class CatchUp:
         if (group, answer.sender) in queue.window:
             return False
         queue.waiting[group, answer.sender] = None
+        self._arrears.lacks_entries(group, answer.sender, _log_end(answer))
         progress.held_answer, progress.recent_active = answer, True
         return True
 

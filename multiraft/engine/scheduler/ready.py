@@ -107,6 +107,9 @@ class ReadyHandler:
         batch = self._log.batch
         if ready.snapshot is not None:
             batch.snapshot(group.id, ready.snapshot)
+            if (logged := self._installer.state_of(group, ready.snapshot)) is not None:
+                # In the same batch: with the first record alone, a restart would find no state.
+                batch.compact(group.id, ready.snapshot, ready.snapshot.index, logged)
         if ready.runs:
             batch.append(group.id, ready.runs)
             for run in ready.runs:

@@ -42,6 +42,7 @@ from multiraft.engine.membership.joining import Joining
 from multiraft.engine.membership.removal import Removals
 from multiraft.engine.membership.splits import Splits
 from multiraft.engine.membership.staging import Staging
+from multiraft.engine.peers.arrears import Arrears
 from multiraft.engine.peers.bindings import Bindings
 from multiraft.engine.peers.catch_up import CatchUp
 from multiraft.engine.peers.clocks import Clocks
@@ -65,7 +66,7 @@ from multiraft.engine.scheduler.receive import Dispatcher
 from multiraft.engine.scheduler.requests import Requests
 from multiraft.engine.scheduler.ticker import Ticker
 from multiraft.engine.snapshots.install import Installer
-from multiraft.engine.snapshots.send import SnapshotSender
+from multiraft.engine.snapshots.send import STATE, SnapshotSender
 from multiraft.engine.snapshots.shrink import LogShrinker
 from multiraft.engine.snapshots.take import Snapshots
 from multiraft.errors import CorruptRecord, GroupNotFound, HostClosed, MultiraftError, StorageFailed
@@ -136,7 +137,8 @@ class Scheduler(HostState):
 
         attachments = self._attachments = Attachments(self, own, sender)
         balance = self._balance = LeaderBalance(config.election_ticks)
-        self._catch_up = CatchUp(self)
+        self.arrears = Arrears(self, questions)
+        self._catch_up = CatchUp(self, self.arrears)
         steps = self._steps = Steps(self, sender, routes, bindings, attachments, balance, self._catch_up)
         pulses = self._pulses = Pulses(self, own, sender, committed, bindings, attachments, steps)
         heartbeats = Heartbeats(self, sender, routes, committed, bindings, attachments, steps)
@@ -149,12 +151,14 @@ class Scheduler(HostState):
         splits = self.splits = Splits(self, log, questions, environment.departed)
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
-        snapshots = self._snapshots = Snapshots(self, files, committed, access, log, splits)
+        snapshots = self._snapshots = Snapshots(self, files, committed, access, log, splits, store, questions)
         self.shrinker = LogShrinker(self, store, snapshots)
         installer = self._installer = Installer(
             self, files, snapshots, routes, bindings, steps, changes, splits
         )
-        snapshot_sender = SnapshotSender(self, transport, files)
+        questions.responds[STATE] = installer.state_told
+        snapshot_sender = SnapshotSender(self, transport, snapshots, questions, self.arrears)
+        self._snapshot_sender, self._catch_up.probe_answered = snapshot_sender, snapshot_sender.answered
 
         applied = self._applied = Applied(self, attachments, steps, removals, results, snapshots)
         self._applier = Applier(self, committed, access, changes, applied, splits)
@@ -194,7 +198,8 @@ class Scheduler(HostState):
         4. groups whose session has ended or begun are told, until T, and one piece at least
            (session_changes.py); then followers that are behind get their backlogs, for T (catch_up.py)
         5. the groups that are dirty, oldest first, for T, but not beyond 2 T, and a fifth of T at least;
-           no longer than that while state machines are behind
+           no longer than that while state machines are behind. Then members that need a snapshot get their
+           turns (snapshots/send.py)
         6. what machines lack after a restart, in what is left of that, and one piece at least (committed.py)
         7. what all of this has to say to other hosts leaves, so that they work while this one applies
         8. state machines in this thread get what is committed, until 2.5 T, and one piece at least; beside
@@ -232,8 +237,12 @@ class Scheduler(HostState):
                 deadline = now + TURNS_LEAST * whole
                 if not self._applier.behind:
                     deadline = max(deadline, min(now + whole, started + TURNS_UNTIL * whole))
+            if self._snapshot_sender.waiting:
+                self._snapshot_sender.see(self._dirty)
             if self._dirty:
                 self._take_turns(deadline)
+            if self._snapshot_sender.is_due:
+                self._snapshot_sender.advance()
             if self._committed.awaited or self._committed.others:
                 self._committed.replay(deadline)
         merges = self.splits.merges
@@ -431,6 +440,8 @@ class Scheduler(HostState):
         self.shrinker.tick()
         if self._snapshots.busy:
             self._snapshots.start()
+        self._snapshot_sender.tick()
+        self.arrears.tick()
         self.machine_access.tick()
         self.joining.tick()
         self._removals.tick()
@@ -451,7 +462,7 @@ class Scheduler(HostState):
             self.events.refresh()
         if self.ticks % self.config.election_ticks == 0:
             self._collecting = True
-            self._snapshots.shorten_replay()
+            self._snapshots.look_around()
         self.guard.tick(now)
         self.stalls.tick(now)
         self.slowness.tick(now)
@@ -543,6 +554,10 @@ class Scheduler(HostState):
         """Take a snapshot of the group as soon as may be."""
         self._snapshots.want(group, waiter)
 
+    def file_found(self, group: Group) -> None:
+        """The group was opened with a `snapshot_file`."""
+        self._snapshots.spare.add(group)
+
     def make_durable(self, group: Group) -> None:
         """Have the group's state on disk soon, so that its log is not needed."""
         self._snapshots.due(group)
@@ -612,6 +627,7 @@ class Scheduler(HostState):
             self._stopped.add(group)
         self._attachments.check(group)
         self._installer.forget(group)
+        self._snapshot_sender.forget(group)
         self.splits.forget(group)
         self._requests.forget(group)
         self._committed.forget(group)

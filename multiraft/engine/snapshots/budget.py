@@ -9,21 +9,27 @@ after a snapshot if necessary. A round advances with the writes, and takes `ROUN
 work per write is even, and no entry gets older than the sum of the two. The rest of the budget is for the
 segments at the two ends of the log, which are partly empty.
 
+Old entries stay all the same if a member lacks them and the state is larger (`SparedEntries`). The collector
+copies them forward, so they take their room from the others and do not lengthen the log.
+
 A full disk is a budget of zero.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from enum import Enum, auto
 from typing import Final
 
 import attrs
 
-from multiraft.types import Index
+from multiraft.types import GroupId, Index
 
 KEPT_PART: Final = 0.25
 """Younger entries stay, for a member that was away for a moment."""
+SPARED_PART: Final = 0.25
+"""Older entries that stay for members that lack them. At worst, copying them makes the log write half as much
+again."""
 ROUND_PART: Final = 0.5
 """A longer round takes fewer snapshots, and leaves more to replay after a restart."""
 VISITS_MAX: Final = 256
@@ -81,7 +87,7 @@ class GroupLogFacts:
     own_tail: int
     """`snapshot_keep_entries` if the program has set it, else 0."""
     member_needs: Index
-    """A connected member lacks the entries above this."""
+    """A member lacks the entries above this, and they are worth keeping."""
     reader_needs: Index
     """A reader of `entries` has asked for those above this of late."""
     weight: int
@@ -166,6 +172,57 @@ def waits_for_member(*, lacks: int, state_bytes: int, weight: int, budget: int) 
 def logged_bytes_max(budget: int, groups: int) -> int:
     """The largest state that rides in the log. The smallest always do: a file would take more room."""
     return max(256, min(LOGGED_BYTES_MAX, int(LOGGED_PART * budget) // groups))
+
+
+def share_of_spared(budget: int, groups: int, state_bytes: int) -> int:
+    """The weight that a group may keep for a member that may lack it, and may just as well not."""
+    return min(state_bytes // 4, int(SPARED_PART * budget) // (2 * groups))
+
+
+@attrs.frozen
+class _Claim:
+    old: Index
+    weight: int
+    rank: int
+
+
+class SparedEntries:
+    """A member that lacks one entry that is gone needs the whole state. This decides which entries stay.
+
+    They must weigh no more than the state, and all groups share `SPARED_PART` of the budget for them. Those
+    that save the most bytes for their weight come first, so one large state outranks thousands of tiny ones.
+    A group that is pushed out finds that at its next claim.
+    """
+
+    def __init__(self) -> None:
+        self._claims: dict[GroupId, _Claim] = {}
+        self._weights: Counter[int] = Counter()
+        """Of the claims, by rank: the number of times that their entries can double within their state."""
+
+    def claim(
+        self, group: GroupId, old: Index, *, weight: int, lacks: int, state_bytes: int, budget: int
+    ) -> bool:
+        """Whether a group without a claim may keep its old entries up to `old`, which have `weight`.
+
+        `lacks`: the weight of all that the member lacks, young entries included.
+        """
+        if lacks > state_bytes:
+            return False
+        rank = (state_bytes // max(1, lacks)).bit_length()
+        ahead = sum(each for other, each in self._weights.items() if other >= rank)
+        if ahead + weight > SPARED_PART * budget:
+            return False
+        self._claims[group] = _Claim(old, weight, rank)
+        self._weights[rank] += weight
+        return True
+
+    def release(self, group: GroupId) -> Index:
+        """End the group's claim. Returns up to where its entries were old; 0: it had none."""
+        claim = self._claims.pop(group, None)
+        if claim is None:
+            return 0
+        self._weights[claim.rank] -= claim.weight
+        return claim.old
 
 
 class Costs:

@@ -18,41 +18,52 @@ class KeptFiles:
         self._host = host
         self._store = store
         self._background = background
-        self.pinned: dict[Group, list[str]] = {}
-        """Paths of received files that are not installed yet."""
-        self._uncounted: dict[Group, set[str]] = {}
-        """Paths of files that go once outdated: early ones, and a durable machine's transfers."""
+        self.pinned: dict[Group, list[SnapshotFile]] = {}
+        """Received files that are not installed yet."""
+        self._early: dict[Group, set[str]] = {}
+        """Paths of early files, which are not among the `max_snapshot_files`."""
 
     def pin(self, group: Group, file: SnapshotFile) -> None:
         """Keep a received file until it is installed, or not wanted."""
-        self.pinned.setdefault(group, []).append(file.path)
+        if not file.data:
+            self.pinned.setdefault(group, []).append(file)
 
     def unpin(self, group: Group, file: SnapshotFile) -> None:
         pinned = self.pinned.get(group)
-        if pinned is None:
-            return  # the group stopped
-        pinned.remove(file.path)
+        if pinned is None or file.data:
+            return  # the group stopped, or the snapshot came in a message
+        pinned.remove(file)
         if not pinned:
             del self.pinned[group]
 
-    def installed(self, group: Group, file: SnapshotFile) -> None:
-        """The machine was restored from a received file."""
-        self._drop_outdated(group, group.snapshot_file)
-        group.snapshot_file = file
-        if group.machine.snapshot_on_demand:
-            self.drop_when_outdated(group, file)
+    def refused(self, group: Group, file: SnapshotFile) -> None:
+        """Raft does not want a received file.
 
-    def drop_when_outdated(self, group: Group, file: SnapshotFile) -> None:
-        """The file is not among the `max_snapshot_files`."""
-        self._uncounted.setdefault(group, set()).add(file.path)
+        One that it may yet want stays until the next installation: a second transfer may be replacing it.
+        """
+        self.unpin(group, file)
+        if not file.data and file.snapshot.index <= group.raft.committed:
+            self.drop(group, file)
+
+    def installed(self, group: Group, file: SnapshotFile) -> None:
+        """The machine was restored from a received snapshot, which the log has recorded."""
+        had_file = group.snapshot_file is not None
+        group.snapshot_file = None if file.data else file  # one in the log is read back when needed
+        self.unpin(group, file)  # only now, as a worker may be pruning
+        if had_file or not file.data:
+            self.compacted(group)
+
+    def taken_early(self, group: Group, file: SnapshotFile) -> None:
+        self._early.setdefault(group, set()).add(file.path)
+        self.compacted(group)
 
     def give_away(self, group: Group, file: SnapshotFile) -> None:
-        """A program gets the file, so it is among them."""
-        self._uncounted.get(group, set()).discard(file.path)
+        """A program gets the file, so it is among the `max_snapshot_files`."""
+        self._early.get(group, set()).discard(file.path)
 
     def forget(self, group: Group) -> None:
         self.pinned.pop(group, None)
-        self._uncounted.pop(group, None)
+        self._early.pop(group, None)
 
     def shrunk(self, group: Group, replaced: SnapshotFile | None = None) -> None:
         """The budget's compaction record is durable. Only now may the file go that the group stood on."""
@@ -60,15 +71,14 @@ class KeptFiles:
             return
         if replaced is not None and group.snapshot_file is replaced:
             group.snapshot_file = None  # the log has the state
-        if replaced is not None and replaced.received:
-            self.drop_when_outdated(group, replaced)
-        if self._host.disk_full or group.machine.snapshot_on_demand or group in self._uncounted:
+        if self._host.disk_full or group.machine.snapshot_on_demand or group in self._early:
             self.compacted(group)
-        else:
-            self._drop_outdated(group, replaced)
+        elif replaced is not None:
+            self.drop(group, replaced)
 
-    def _drop_outdated(self, group: Group, file: SnapshotFile | None) -> None:
-        if file is not None and file.for_budget:
+    def drop(self, group: Group, file: SnapshotFile) -> None:
+        """Delete a file that a restart does not need, unless it is a program's or is needed after all."""
+        if is_temporary(file) and file.path not in self._needed(group):
             self._background.at_files(group.machine, partial(self._store.drop_outdated, file), self._pruned)
 
     def compacted(self, group: Group) -> None:
@@ -77,12 +87,11 @@ class KeptFiles:
             return
         keep = 0 if self._host.disk_full else self._host.config.max_snapshot_files
         file, point = group.snapshot_file, group.log.snapshot_point.index
-        below = point if self._host.disk_full else 0
+        below = point if self._host.disk_full or (file is not None and file.received) else 0
         if group.machine.snapshot_on_demand:
             below = group.raft.first_index - 1
             if file is not None and file.snapshot.index < below:
                 group.snapshot_file = None  # no log goes on from there
-
         spent = self._spent(group)
 
         def prune() -> None:
@@ -94,14 +103,15 @@ class KeptFiles:
         self._background.at_files(group.machine, prune, self._pruned)
 
     def _needed(self, group: Group) -> list[str]:
-        file = group.snapshot_file
-        return [*self.pinned.get(group, ()), *([] if file is None else [file.path])]
+        # The pinned ones first: `installed` moves a file from there, perhaps while a worker is here.
+        files = [*self.pinned.get(group, ()), group.snapshot_file]
+        return [each.path for each in files if each is not None]
 
     def _spent(self, group: Group) -> set[str]:
-        """Take the uncounted files that a newer one has replaced, or that the log has left behind."""
-        paths = self._uncounted.pop(group, set())
+        """Take the early files that a newer one has replaced, or that the log has left behind."""
+        paths = self._early.pop(group, set())
         if needed := paths.intersection(self._needed(group)):
-            self._uncounted[group] = needed
+            self._early[group] = needed
         return paths - needed
 
     def _pruned(self, _: None, error: BaseException | None) -> None:
@@ -109,6 +119,6 @@ class KeptFiles:
             self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
 
 
-def budget_deletes(group: Group, file: SnapshotFile) -> bool:
-    """Whether the file goes when the budget has taken a newer snapshot."""
-    return file.for_budget or (file.received and not group.machine.snapshot_on_demand)
+def is_temporary(file: SnapshotFile) -> bool:
+    """Whether it goes as soon as the group can do without it. No program gets such a file."""
+    return file.for_budget or file.received

@@ -9,9 +9,13 @@ before it hears that entries after it are on disk.
 from __future__ import annotations
 
 from functools import partial
+from itertools import chain, islice
+from typing import Any, Final, cast
 
 import attrs
+import cbor2
 
+from multiraft import cbor
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.groups.members import Membership
@@ -21,12 +25,23 @@ from multiraft.engine.membership.splits import Splits
 from multiraft.engine.peers.bindings import Bindings
 from multiraft.engine.peers.routes import Routes
 from multiraft.engine.queues.log_batch import AfterSync
+from multiraft.engine.snapshots.lines import SMALL_BYTES, SMALL_TIMES
 from multiraft.engine.snapshots.take import Snapshots
-from multiraft.errors import GroupFailed, GroupNotFound, LaterVersion, NotMember
+from multiraft.errors import (
+    GroupFailed,
+    GroupNotFound,
+    LaterVersion,
+    MultiraftError,
+    NotMember,
+    SnapshotUnavailable,
+)
 from multiraft.events import SnapshotInstalled
-from multiraft.interfaces import SnapshotFile, SnapshotOffer, SnapshotSink, SnapshotStore
-from multiraft.messages import Hello, Message, MessageType
+from multiraft.interfaces import LoggedState, SnapshotFile, SnapshotOffer, SnapshotSink, SnapshotStore
+from multiraft.messages import POSITION_MAX, Hello, Message, MessageType, Snapshot
 from multiraft.types import GroupId, Index, Term
+
+WAITING_TIMES: Final = 2
+"""Whole files that wait to be installed and deleted, as a multiple of those that may arrive at once."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -58,7 +73,53 @@ class Installer:
             self._install(group, after_sync)
 
     def snapshot_sink(self, peer: Hello, offer: SnapshotOffer) -> SnapshotSink:
-        """Where the transport puts a snapshot it is offered."""
+        """Where the transport puts a snapshot it is offered.
+
+        Raises: MultiraftError, if it is not wanted or not now.
+        """
+        group, snapshots = self._offered(peer, offer), self._snapshots
+        pinned = [(each, file) for each, files in snapshots.files.pinned.items() for file in files]
+        unsynced = (file for each, file in snapshots.spare.unsynced.items() if not snapshots.is_held(each))
+        is_small = offer.file_bytes <= SMALL_BYTES
+        alike = (
+            file
+            for file in chain((file for _, file in pinned), unsynced)
+            if (file.file_bytes <= SMALL_BYTES) == is_small
+        )
+        most = WAITING_TIMES * self._host.config.max_snapshots_received * (SMALL_TIMES if is_small else 1)
+        if len([*islice(alike, most)]) == most:
+            raise SnapshotUnavailable(f"{most} snapshots wait for their installation; try again later")
+        # A durable machine writes the state once more, while the file is still there.
+        beside = offer.file_bytes if group.machine.snapshot_on_demand else 0
+        promised = sum(file.file_bytes for each, file in pinned if each.machine.snapshot_on_demand)
+        return self._store.sink(offer, beside, promised)
+
+    def state_told(self, peer: Hello, body: bytes) -> None:
+        """A snapshot has come in a message. It gets no file: the log stores it, with the record of it.
+
+        One that cannot be taken counts as lost on the way.
+        """
+        try:
+            *numbers, data = cast("list[Any]", cbor.loads(body))
+            generation, sender, to, term = map(cbor.unsigned, numbers)
+            file = self._store.in_memory(data)
+            point = file.snapshot
+            offer = SnapshotOffer(file.group, generation, sender, to, term, point, len(data), file.digest)
+            is_sound = file.generation == generation and 0 < point.term <= term <= POSITION_MAX
+            if not (is_sound and 0 < point.index <= POSITION_MAX) or self._host.disk_spent:
+                return
+            group = self._offered(peer, offer)
+        except (MultiraftError, cbor2.CBORDecodeError, TypeError, ValueError):
+            return
+        self._step_snapshot(group, offer, file, peer)
+
+    def state_of(self, group: Group, snapshot: Snapshot) -> LoggedState | None:
+        """What the log must store with its record of a received snapshot. None: that has a file."""
+        file, _ = self._received[group.id, snapshot.index, snapshot.term]
+        return LoggedState(file.generation, [*self._store.read(file)]) if file.data else None
+
+    def _offered(self, peer: Hello, offer: SnapshotOffer) -> Group:
+        """The group, if it may take the snapshot."""
         group = self._host.groups.get(offer.group)
         if group is None or group.failed is not None:
             raise GroupNotFound(offer.group)
@@ -83,9 +144,7 @@ class Installer:
             raise
         # It may take hours to arrive, and nothing else says how far behind this member is.
         group.raft.heard_commit = max(group.raft.heard_commit, offer.snapshot.index)
-        # A durable machine writes the state once more, while the file is still there.
-        beside = offer.file_bytes if group.machine.snapshot_on_demand else 0
-        return self._store.sink(offer, beside)
+        return group
 
     def snapshot_received(self, peer: Hello, offer: SnapshotOffer, sink: SnapshotSink) -> None:
         """A snapshot file is whole and on disk: let raft decide what it is worth."""
@@ -105,7 +164,7 @@ class Installer:
             or offer.to != group.member_id
             or self._bindings.is_stranger(peer, group, offer.sender)
         ):
-            self._snapshots.files.unpin(group, file)
+            self._snapshots.files.refused(group, file)
             return
         before = group.raft.log.unstable.snapshot
         self._steps.step(
@@ -120,7 +179,7 @@ class Installer:
         )
         taken = group.raft.log.unstable.snapshot
         if taken is None or taken is before:
-            self._snapshots.files.unpin(group, file)
+            self._snapshots.files.refused(group, file)
         else:
             self._received[group.id, taken.index, taken.term] = (file, peer.address)
         self._host.mark_dirty(group)

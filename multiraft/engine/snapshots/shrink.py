@@ -138,7 +138,9 @@ class LogShrinker:
             applied=group.applied,
             covered=base if is_unsynced else group.snapshot_index - tail,
             own_tail=tail,
-            member_needs=self._member_needs(group, old, state_bytes),
+            member_needs=min(
+                self._member_needs(group, old, state_bytes), self._snapshots.lacked.spare(group, old)
+            ),
             reader_needs=old if is_full or group.tail is None else group.tail.read_after(default=old),
             weight=group.log.weight_after(base if durable else group.snapshot_index),
             state_bytes=0 if durable else state_bytes,

@@ -9,6 +9,7 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.halves import HALF_INDEX
 from multiraft.engine.groups.members import Change
 from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.snapshots.files import is_temporary
 from multiraft.errors import MemberForgotten, SnapshotInvalid, StorageFailed
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.types import Index
@@ -105,6 +106,13 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     return Standing(file, max(applied, point), restore=False)
 
 
+def is_left_over(file: SnapshotFile, standing: Standing, log: GroupLog, machine: StateMachine) -> bool:
+    """Whether a crash has kept a file from being deleted, or from being installed."""
+    # An early snapshot above it may fail to restore at the next start.
+    is_fallback = file.snapshot.index == log.snapshot_point.index and not machine.snapshot_on_demand
+    return is_temporary(file) and file is not standing.file and not is_fallback
+
+
 def durable_index(group: Group) -> Index:
     """Up to here the group's state outlasts a power cut without its entries.
 
@@ -120,6 +128,9 @@ def durable_index(group: Group) -> Index:
 def lacks_nothing(log: GroupLog, applied: Index, point: Index) -> bool:
     """Whether the log itself shows that a durable machine at `applied` had all there was up to `point`."""
     at = max(applied, INITIAL_INDEX)
+    restored = GroupMeta.decode(log.meta).restored if at < point else None
+    if restored is not None and applied >= restored[0]:
+        at = max(at, restored[1])
     if at < log.first_index() - 1:
         return False
     while at < point:

@@ -76,7 +76,8 @@ def held(group: Group, point: Index, *, for_budget: bool = False) -> Iterator[In
     base = group.raft.first_index - 1
     for member, progress in group.raft.tracker.others:
         if progress.state is ProgressState.SNAPSHOT:
-            if point - progress.pending_snapshot <= HELD_INTERVALS * group.snapshot_interval_entries:
+            is_near = point - progress.pending_snapshot <= HELD_INTERVALS * group.snapshot_interval_entries
+            if is_near and progress.needed_snapshot:  # else it waits for its turn, and gets a newer one
                 yield progress.pending_snapshot
             continue
         route = group.routes.get(member)

@@ -9,7 +9,8 @@ The log's budget (budget.py) needs many snapshots. A small state goes into the c
 the others are written in batches (batches.py). Each replaces the budget's previous one.
 
 Durable machines are their own file: `sync`, then the compaction record. A file is written only for members
-that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
+that need one or may soon (`Splits.wants_reserve`), and for programs that ask. Only a program's
+outlasts its use (spare.py).
 
 An *early* snapshot only shortens the replay of a slow machine after a restart. It is a file without a
 compaction record, as a crash between the two leaves it. So the log is cut no sooner than without it.
@@ -36,6 +37,7 @@ from multiraft.engine.groups.machine_pool import Call, Done
 from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.groups.tally import SLOW_ENTRY_S
 from multiraft.engine.membership.splits import Splits
+from multiraft.engine.peers.questions import Questions
 from multiraft.engine.queues.apply_job import Work
 from multiraft.engine.queues.background import THREADS_MAX, has_room
 from multiraft.engine.queues.committed import Committed
@@ -44,7 +46,10 @@ from multiraft.engine.queues.machine_access import MachineAccess
 from multiraft.engine.raft.progress import ProgressState
 from multiraft.engine.snapshots.batches import FileBatches
 from multiraft.engine.snapshots.budget import Costs
-from multiraft.engine.snapshots.files import KeptFiles, budget_deletes
+from multiraft.engine.snapshots.files import KeptFiles, is_temporary
+from multiraft.engine.snapshots.lacking import LackedEntries
+from multiraft.engine.snapshots.sizes import StateSizes
+from multiraft.engine.snapshots.spare import SpareFiles
 from multiraft.engine.snapshots.standing import lacks_nothing
 from multiraft.engine.snapshots.tails import has_own_interval, held, is_set, own_tail, tail_start
 from multiraft.errors import (
@@ -55,7 +60,14 @@ from multiraft.errors import (
     StorageFull,
 )
 from multiraft.events import SnapshotTaken
-from multiraft.interfaces import CapturedState, LoggedState, SnapshotFile, SnapshotStore, StateMachine
+from multiraft.interfaces import (
+    CapturedState,
+    LoggedState,
+    LogStore,
+    SnapshotFile,
+    SnapshotStore,
+    StateMachine,
+)
 from multiraft.messages import Snapshot
 from multiraft.types import Index, Role
 
@@ -131,6 +143,8 @@ class Taking:
     """Those who get the file. Later ones wait in `Group.capture_waiters` for the next snapshot."""
     overdue_since: Index | None = None
     """Another interval has ended meanwhile, counted from the snapshot at this index."""
+    synced: Index | None = None
+    """A durable machine's `applied_index` before its sync, if only members want its file."""
     reserve: Work | None = None
     """The captured state, while it is `RESERVED`."""
 
@@ -155,11 +169,16 @@ class Snapshots:
         access: MachineAccess,
         log: LogBatch,
         splits: Splits,
+        log_store: LogStore,
+        questions: Questions,
     ) -> None:
         self._host = host
         self._splits = splits
         self.store = store
         self.files = KeptFiles(host, store, access.background)
+        self.spare = SpareFiles(self.files, log, questions, self._is_unsettled, self._enqueue)
+        self.sizes = StateSizes(host, access)
+        self.lacked = LackedEntries(host, log_store, questions, self.sizes)
         self._committed = committed
         self._access = access
         self._events = host.events
@@ -178,6 +197,8 @@ class Snapshots:
         """Compaction records that are not durable yet."""
         self._unable: set[Group] = set()
         """Groups in which an optional one has failed."""
+        self._roomless: set[Group] = set()
+        """Groups whose last one did not fit on the disk."""
         self._regular_bytes: dict[Group, int] = {}
         """For groups whose newest file is early: the size of the last regular one."""
         self.taken = 0
@@ -258,6 +279,23 @@ class Snapshots:
         """
         return self.is_taking(group) or group in self._cutting
 
+    def _is_unsettled(self, group: Group) -> bool:
+        return self.is_busy(group) or self.is_held(group) or group.restoring
+
+    def is_writing(self, group: Group) -> bool:
+        taking = self._active.get(group)
+        return taking is not None and taking.phase is Phase.WRITING
+
+    def lacks_room(self, group: Group) -> bool:
+        """Whether its last snapshot did not fit on the disk."""
+        return group in self._roomless
+
+    def look_around(self) -> None:
+        """Once in each election timeout."""
+        self.lacked.look_at_peers()
+        self.spare.look_again()
+        self.shorten_replay()
+
     def shrink(self, group: Group, index: Index) -> None:
         """For the log's budget: take a snapshot, then drop the entries up to `index`."""
         if not any(each.purpose is Purpose.BUDGET for each in self._active.values()):
@@ -295,8 +333,8 @@ class Snapshots:
         """Have a snapshot taken soon; `waiter` gets its SnapshotFile."""
         if waiter is not None:
             group.capture_waiters.append(waiter)
-        elif (taking := self._active.get(group)) is not None and taking.phase is Phase.WRITING:
-            return  # Raft asks again and again while its file is written, and afterwards if that will not do
+        elif self.is_writing(group):
+            return  # whoever needs the file asks again if that one will not do
         self._enqueue(group, wants_file=group.machine.snapshot_on_demand)
 
     def _enqueue(self, group: Group, *, wants_file: bool = False) -> None:
@@ -329,6 +367,7 @@ class Snapshots:
         if work.is_reserve:
             reserve = Taking(group, Purpose.RESERVE, Phase.RESERVED, self._host.ticks, reserve=work)
             self._reserves[group] = reserve
+            reserve.synced = self._applied_index(group)
             return
         taking = self._active[group]
         if work.error is not None:
@@ -346,11 +385,13 @@ class Snapshots:
         self._host.pending_calls.update(dict.fromkeys(taking.waiters, True))
         self._host.tally.slow_apply_s.pop(group.id, None)
         file = group.snapshot_file
-        if file is not None and taking.waiters and budget_deletes(group, file):
+        if file is not None and taking.waiters and is_temporary(file):
             file = None  # a program's file must outlive the budget's next snapshot
         if file is not None and file.snapshot.index >= capture.index:
             self._written(taking, file, None)
             return
+        if group.machine.snapshot_on_demand and not taking.waiters:
+            taking.synced = self._applied_index(group)
         if taking.purpose is not Purpose.EARLY:
             _count_anew(group)
         if taking.purpose is Purpose.BUDGET:
@@ -377,11 +418,15 @@ class Snapshots:
         for chunk in chunks:
             head.append(bytes(chunk))
             if (size := size + len(head[-1])) > BATCHED_BYTES_MAX:
-                (result,) = self.store.write_for_budget([attrs.evolve(state, chunks=chain(head, chunks))])
-                if isinstance(result, OSError):
-                    raise result
-                return result
+                return self._write_temporary(attrs.evolve(state, chunks=chain(head, chunks)))
         return attrs.evolve(state, chunks=head)
+
+    def _write_temporary(self, state: CapturedState) -> SnapshotFile:
+        """In a worker. Its name says that it may be deleted, also after a crash."""
+        (result,) = self.store.write_for_budget([state])
+        if isinstance(result, OSError):
+            raise result
+        return result
 
     def _have_state(
         self, taking: Taking, state: CapturedState | SnapshotFile | None, error: BaseException | None
@@ -485,6 +530,8 @@ class Snapshots:
         def write() -> SnapshotFile:
             paced = self._host.pacer.paced(_while_here(group, chunks))
             try:
+                if taking.synced is not None:
+                    return self._write_temporary(CapturedState(group.id, group.generation, capture, paced))
                 return self.store.write(group.id, group.generation, capture, paced)
             except OSError as error:
                 if error.errno in NO_ROOM:
@@ -542,8 +589,10 @@ class Snapshots:
         for each in (self._queue, self._active, self._reserves, self._regular_bytes):
             each.pop(group, None)
         self._unable.discard(group)
+        self._roomless.discard(group)
         self._batches.forget(group.machine)
-        self.files.forget(group)
+        for part in (self.files, self.spare, self.sizes, self.lacked):
+            part.forget(group)
 
     def install(self, group: Group, file: SnapshotFile, done: Callable[[], None]) -> None:
         """Replace the group's state by a received snapshot that the log has recorded."""
@@ -572,13 +621,14 @@ class Snapshots:
         error: BaseException | None,
     ) -> None:
         group.restoring = False
-        self.files.unpin(group, file)
         if group.failed is not None:
             return
         if error is not None:
             self._host.stop_group(group, failure_in(group.id, "restore", error))
             return
         self.files.installed(group, file)
+        self.spare.add(group)
+        self.sizes.note(group, file.file_bytes)
         group.machine_at = group.applied = file.snapshot.index
         group.snapshot_index = file.snapshot.index
         self._regular_bytes.pop(group, None)
@@ -587,6 +637,7 @@ class Snapshots:
         if group.asked_snapshot:
             self._committed.want_capture(group)
         done()
+        self.spare.look(group)
 
     def _written(self, taking: Taking, file: SnapshotFile | None, error: BaseException | None) -> None:
         group = taking.group
@@ -598,10 +649,8 @@ class Snapshots:
             assert file is not None
             if taking.waiters:
                 self.files.give_away(group, file)
-            elif (
-                group.failed is None and group.machine.snapshot_on_demand and file is not group.snapshot_file
-            ):
-                self.files.drop_when_outdated(group, file)
+            self._roomless.discard(group)
+            self.sizes.note(group, file.file_bytes)
             self._installed(taking, file)
             for waiter in taking.waiters:
                 self._host.pending_calls.resolve(waiter, file)
@@ -615,7 +664,10 @@ class Snapshots:
         if error is not None:
             taking.make_regular()  # it may have lost writes, whoever asked for it
             self._failed(taking, error)
-        elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
+        else:
+            self.spare.synced(group, point.index, stands)
+        is_new = group.snapshot_index < point.index >= group.raft.first_index - 1
+        if error is None and group.failed is None and is_new:
             _count_anew(group, keep=max(0, group.bytes_since_snapshot - size))  # applied during the sync
             group.snapshot_index = point.index
             # Of raft's own entries the machine knows nothing. Those at the end stay, as they say at the
@@ -641,6 +693,7 @@ class Snapshots:
                 or group.bytes_since_snapshot >= group.snapshot_interval_bytes
             ):
                 self.interval_ended(group)  # it may be idle from now on
+            self.spare.look(group)
         if self._queue or self._reserves:
             self.start()
 
@@ -653,6 +706,8 @@ class Snapshots:
         elif isinstance(error, _NoRoom):
             # Nothing is lost, and nothing of it is left: the log goes on from the snapshot before.
             failure = StorageFull(str(error))
+            if group.failed is None:
+                self._roomless.add(group)
         elif taking.is_optional and group.failed is None:
             failure = failure_in(group.id, "snapshot", error)
             effect = "its log is kept for now"
@@ -682,23 +737,27 @@ class Snapshots:
                 return
             _count_anew(group)
         elif known is not None and known.snapshot.index >= file.snapshot.index:
-            if budget_deletes(group, known):
+            if is_temporary(known):
                 self.files.compacted(group)  # a program's file beside it counts as a generation
+            self.files.drop(group, file)
             return
         if file.snapshot.index < group.raft.first_index - 1:
+            self.files.drop(group, file)
             return  # raft took a newer one from the leader meanwhile, which is being installed
         self.taken += known is not file
         group.snapshot_file = file
+        self.spare.add(group, taking.synced)
         if taking.purpose is Purpose.EARLY:
             self._regular_bytes.setdefault(group, 0 if known is None else known.file_bytes)
-            self.files.drop_when_outdated(group, file)
-            self.files.compacted(group)
+            self.files.taken_early(group, file)
             return
         self._stand_on(group, file.snapshot.index, file.file_bytes)
         then = partial(self.files.compacted, group)
         if taking.purpose is Purpose.BUDGET:
             then = partial(self.files.shrunk, group, None if known is file else known)
-        self._cut(group, file.snapshot, file.snapshot.index, taking.old, then)
+        # A file that is about to go cannot stand in for Raft's own entries behind the machine's last one.
+        stands = file.snapshot.index if taking.synced is None else taking.synced
+        self._cut(group, file.snapshot, stands, taking.old, then)
 
     def _stand_on(self, group: Group, index: Index, size: int) -> None:
         if self._events.on:
@@ -725,7 +784,11 @@ class Snapshots:
         index = tail_start(group, point.index, kept)
         old = min(old, point.index if own_tail(group) is None else index)
         index = max(old, min([index, *held(group, point.index)]))
-        index = max(min(index, stands), group.raft.first_index - 1)
+        index = min(index, stands)
+        # The budget has asked before, but only now is the size of the state known.
+        if index >= group.raft.first_index and (own_tail(group) is None or old):
+            index = self.lacked.spare(group, index, None if state is None else _size(state.chunks))
+        index = max(index, group.raft.first_index - 1)
         self._cutting[group] += 1
         self._log.compact(group, point, index, partial(self._is_cut, group, then), state)
 
@@ -734,6 +797,7 @@ class Snapshots:
         if not self._cutting[group]:
             del self._cutting[group]
         then()
+        self.spare.look(group)
 
 
 def _size(chunks: Iterable[bytes] | None) -> int:

@@ -1,0 +1,146 @@
+"""Keeps the entries that another member lacks, where they are cheaper than a copy of the state.
+
+Every replica does so, because any may lead when that member returns. But only a leader that the member has
+answered knows where its log ends. The others go by when its host was last heard.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+
+from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.host_state import HostState
+from multiraft.engine.peers.peer import Peer
+from multiraft.engine.peers.questions import Questions
+from multiraft.engine.raft.trace import RaftRole
+from multiraft.engine.snapshots.budget import SNAPSHOT_WEIGHT, SparedEntries, share_of_spared
+from multiraft.engine.snapshots.sizes import UNKNOWN_BYTES, StateSizes
+from multiraft.interfaces import LogStore
+from multiraft.types import Index, MemberId
+
+NOTICED_TIMEOUTS: Final = 4
+"""Election timeouts that may pass between a host's last entry and our noticing that it is away."""
+CATCH_UP_TIMEOUTS_MAX: Final = 300
+"""A host that is back counts as behind for twice as long as it was away, but no longer than this."""
+
+
+@attrs.define(eq=False)
+class _Absence:
+    """A host that is away, or may not have caught up since."""
+
+    had: int
+    """A place in our log. The host probably has the entries before it."""
+    lacks: int
+    """Likewise. It lacks those after it."""
+    since_tick: int
+    until_tick: int | None = None
+    """When it counts as caught up. None: it is still away."""
+
+
+@attrs.frozen
+class _End:
+    """Between which entries a member's log ends. Kept as indexes, as the collector moves old entries."""
+
+    absence: _Absence
+    earliest: Index
+    latest: Index
+
+
+class LackedEntries:
+    """Finds out what other members lack, and asks the budget whether that is worth keeping."""
+
+    def __init__(self, host: HostState, store: LogStore, questions: Questions, sizes: StateSizes) -> None:
+        self._host = host
+        self._store = store
+        self._questions = questions
+        self._sizes = sizes
+        self._spared = SparedEntries()
+        self._places = deque([0], NOTICED_TIMEOUTS)
+        """Where the log ended at the last election timeouts. Nothing is known from before the start."""
+        self._absences: dict[str, _Absence] = {}
+        """By address."""
+        self._ends: dict[Group, dict[MemberId, _End]] = {}
+
+    def look_at_peers(self) -> None:
+        """Once in each election timeout."""
+        found = {peer.address: self._absence(peer) for peer in self._questions.neighbours()}
+        self._absences = {address: each for address, each in found.items() if each is not None}
+        self._places.append(self._store.place_before(0))
+        if not self._absences:
+            self._ends.clear()
+
+    def _absence(self, peer: Peer) -> _Absence | None:
+        known, now = self._absences.get(peer.address), self._host.ticks
+        if not peer.is_heard:
+            if known is None or known.until_tick is not None:
+                had = self._places[0] if known is None else known.had
+                known = self._absences[peer.address] = _Absence(had, self._store.place_before(0), now)
+            return known
+        if known is not None and known.until_tick is None:
+            longest = CATCH_UP_TIMEOUTS_MAX * self._host.config.election_ticks
+            known.until_tick = now + min(longest, 2 * (now - known.since_tick))
+        return known if known is not None and now < (known.until_tick or 0) else None
+
+    def forget(self, group: Group) -> None:
+        self._ends.pop(group, None)
+        self._spared.release(group.id)
+
+    def spare(self, group: Group, index: Index, state_bytes: int | None = None) -> Index:
+        """The entries up to `index` are about to go. Returns up to where they may.
+
+        `state_bytes`: the size of a snapshot that was just taken.
+        """
+        host, log, spared = self._host, group.log, self._spared
+        # Entries that the collector has copied look young again, and still count as old.
+        old = max(index, spared.release(group.id))
+        if not group.machine.snapshot_on_demand:
+            state_bytes = state_bytes or self._sizes.of(group)
+            if state_bytes is None or state_bytes < SNAPSHOT_WEIGHT:
+                return index
+        ends = sorted(each for each in self._lacked(group) if each[0] < old)
+        if not ends or host.disk_full:
+            return index
+        if state_bytes is None:
+            known = self._sizes.of(group)
+            state_bytes = UNKNOWN_BYTES if known is None else max(SNAPSHOT_WEIGHT, known)
+        young, budget = log.weight_after(old), self._store.usage().budget
+
+        def is_granted(end: Index) -> bool:
+            lacks = log.weight_after(end)
+            return spared.claim(
+                group.id, old, weight=lacks - young, lacks=lacks, state_bytes=state_bytes, budget=budget
+            )
+
+        for earliest, latest in ends:
+            if is_granted(earliest):
+                return min(earliest, index)
+            if earliest < latest:
+                # Too much to be sure. Of what came shortly before the absence, keep what costs little.
+                most = log.weight_after(latest) + share_of_spared(budget, len(host.groups), state_bytes)
+                end = bisect_left(range(latest), True, earliest, key=lambda at: log.weight_after(at) <= most)
+                if end >= old or is_granted(end):
+                    return min(end, index)
+        return index
+
+    def _lacked(self, group: Group) -> Iterator[tuple[Index, Index]]:
+        """The earliest and the latest end of each log that is behind, and that ours can still continue."""
+        raft = group.raft
+        base, leads = raft.first_index - 1, raft.role is RaftRole.LEADER
+        for member, progress in raft.tracker.others:
+            if leads and progress.match:
+                earliest = latest = progress.match
+            elif (peer := group.routes.get(member)) is not None and (absence := self._absence(peer)):
+                ends = self._ends.setdefault(group, {})
+                if member not in ends or ends[member].absence is not absence:
+                    had, latest = map(group.log.last_before, (absence.had, absence.lacks))
+                    ends[member] = _End(absence, had, max(base, latest))
+                earliest, latest = ends[member].earliest, ends[member].latest
+            else:
+                continue
+            if latest >= base:
+                yield max(base, earliest), latest

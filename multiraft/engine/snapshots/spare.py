@@ -1,0 +1,124 @@
+"""Deletes the files that a durable state machine has only for a transfer, once that is over.
+
+Such a file doubles the group's size on disk. It goes when a restart can do without it: the machine is synced,
+and the log shows that it lacks nothing up to the snapshot point.
+
+A machine's `applied_index` is that of its last proposal, but a received snapshot may end with entries of
+Raft's own, which the log here never had. Then the group's metadata says so in its place
+(`GroupMeta.restored`). Earlier releases cannot read that, so the file stays while a host may run one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import attrs
+
+from multiraft.engine.groups.group import Group
+from multiraft.engine.peers.questions import Questions
+from multiraft.engine.queues.log_batch import LogBatch
+from multiraft.engine.snapshots.files import KeptFiles, is_temporary
+from multiraft.engine.snapshots.standing import lacks_nothing
+from multiraft.interfaces import SnapshotFile
+from multiraft.protocols import RESTORED_PROTOCOL
+from multiraft.types import Index
+
+LOOKS_MAX: Final = 256
+"""Files that had to stay, and are looked at again in one election timeout."""
+
+
+@attrs.define
+class _Spare:
+    file: SnapshotFile
+    synced: Index | None
+    """The machine's `applied_index` at a sync with which it had the file's state. None: there was none."""
+
+
+class SpareFiles:
+    """The files of durable machines that are to go."""
+
+    def __init__(
+        self,
+        files: KeptFiles,
+        log: LogBatch,
+        questions: Questions,
+        is_busy: Callable[[Group], bool],
+        sync: Callable[[Group], None],
+    ) -> None:
+        """`is_busy`: the group cannot be captured now. `sync`: has it synced, and `synced` called."""
+        self._files = files
+        self._log = log
+        self._questions = questions
+        self._is_busy = is_busy
+        self._sync = sync
+        self._spare: dict[Group, _Spare] = {}
+        self.unsynced: dict[Group, SnapshotFile] = {}
+        """Those that wait for their sync."""
+        self._transfers: Counter[Group] = Counter()
+
+    def add(self, group: Group, synced: Index | None = None) -> None:
+        """The group has a new `snapshot_file`."""
+        self.forget(group)
+        file = group.snapshot_file
+        if file is not None and group.machine.snapshot_on_demand and is_temporary(file):
+            self._spare[group] = _Spare(file, synced)
+
+    def synced(self, group: Group, captured: Index, stands: Index) -> None:
+        """The machine was synced with the entries up to `captured`, and says that it is at `stands`."""
+        spare = self._spare.get(group)
+        if spare is not None and captured >= spare.file.snapshot.index:
+            spare.synced = stands
+            self.unsynced.pop(group, None)
+
+    def forget(self, group: Group) -> None:
+        self._spare.pop(group, None)
+        self.unsynced.pop(group, None)
+
+    def hold(self, group: Group) -> None:
+        """A transfer has its turn."""
+        self._transfers[group] += 1
+
+    def release(self, group: Group) -> None:
+        self._transfers[group] -= 1
+        if not self._transfers[group]:
+            del self._transfers[group]
+            self.look(group)
+
+    def look_again(self) -> None:
+        for group in [*islice(self._spare, LOOKS_MAX)]:
+            self._spare[group] = self._spare.pop(group)
+            self.look(group)
+
+    def look(self, group: Group) -> None:
+        """Take the next step towards deleting the group's file, if it has one to delete."""
+        spare = self._spare.get(group)
+        if spare is None or group in self._transfers or group.raft.log.unstable.snapshot is not None:
+            return
+        point = group.log.snapshot_point.index
+        if group.snapshot_file is not spare.file:
+            self.forget(group)  # it goes with the next compaction, as any that is outdated
+        elif self._is_busy(group):
+            return  # after a split, this may be the only snapshot that a member can get
+        elif spare.synced is None:
+            self.unsynced[group] = spare.file
+            self._sync(group)
+        elif lacks_nothing(group.log, spare.synced, point):
+            # Only after the sync and the metadata: until then a restart restores the machine from the file.
+            self.forget(group)
+            group.snapshot_file = None
+            self._files.drop(group, spare.file)
+        elif group.meta.restored != (spare.synced, point) and self._all_can_read_it():
+            group.meta = attrs.evolve(group.meta, restored=(spare.synced, point))
+            group.host.call_soon(partial(self._record, group))
+
+    def _record(self, group: Group) -> None:
+        if group.failed is None:
+            self._log.record_meta(group, partial(self.look, group))
+
+    def _all_can_read_it(self) -> bool:
+        """A host that was not met since the start may be older."""
+        return all(peer.protocol >= RESTORED_PROTOCOL for peer in self._questions.neighbours())
