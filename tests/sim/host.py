@@ -251,6 +251,7 @@ class SimHost(Process):
         self.files, self.journal, self.drive = MemoryFiles(), Journal(), Drive()
         if name is not None:
             self.files.make_folder(DATA_DIR)
+            self.files.sync_folder("/")
             replace_file(self.files, DATA_DIR, NAME, name)
         self.founded.clear()
         self.departed = MemoryDeparted()

@@ -142,6 +142,8 @@ class Restored(Spare):
         self.config = attrs.evolve(self.config, data_dir=str(folder.with_name("restored")))
         Path(self.config.data_dir).mkdir()
         self.files.make_folder(str(folder))
+        for above in folder.parents:
+            self.files.sync_folder(str(above))
         for file in sorted(folder.glob("*.snap")):
             replace_file(self.files, str(folder), file.name, file.read_bytes())
 
