@@ -581,6 +581,9 @@ class SnapshotStore(Protocol):
     def remove(self, group: GroupId) -> None:
         """Delete all files of a group."""
 
+    def remove_all(self, groups: Sequence[GroupId]) -> None:
+        """As `remove` for each."""
+
 
 # --- files -----------------------------------------------------------------------------------
 

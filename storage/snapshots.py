@@ -42,6 +42,8 @@ _BUDGET: Final = "-budget.snap"
 _WRITING: Final = ".tmp"
 _RECEIVING: Final = ".part"
 _RAW_BYTES: Final = 256 << 10
+_LISTED_GROUPS_MIN: Final = 100
+"""For fewer groups, looking for each is cheaper than listing a directory that may have 100,000 names."""
 _LOOK_BYTES: Final = 1 << 20
 """Written between two looks at the free room."""
 
@@ -293,6 +295,14 @@ class SnapshotFiles:
             self._files.remove(f"{folder}/{name}")
         if old:
             self._files.sync_folder(folder)
+
+    def remove_all(self, groups: Sequence[int]) -> None:
+        """As `remove` for each. Of many groups nearly none has a directory, so one listing finds those."""
+        if len(groups) >= _LISTED_GROUPS_MIN:
+            names = {*self._files.list(self._root)}
+            groups = [group for group in groups if str(group) in names]
+        for group in groups:
+            self.remove(group)
 
     def remove(self, group: int) -> None:
         """Delete all files of a group, and their folder unless somebody else has something in it.

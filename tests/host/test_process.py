@@ -224,6 +224,7 @@ def test_a_large_heap_is_collected_only_on_a_sign_of_garbage_or_after_hours(host
     del cycle
     host.groups += [None] * 50_000
     host.blocks += 50_000 * process.GROUP_BLOCKS
+    host.resident += 50_000 * process.GROUP_BYTES
     host.run(1200)
     assert not host.full_at
     if sign == "now":

@@ -72,3 +72,19 @@ def test_a_leader_that_stays_awake_tells_a_commit_without_waking_its_followers()
         leader.host.mark_dirty(leader)
         hosts.turn(0.1)
     assert (leader.awake, follower.applied, follower.state_since) == (True, 3, since)
+
+
+def test_a_broken_link_wakes_no_leader_at_rest_and_its_next_write_still_arrives():
+    hosts = at_rest()
+    first = hosts.schedulers[0]
+    first.peer_down("127.0.0.1:3", Lane.BULK, "closed")
+    hosts.turn()
+    assert not first.awake
+    hosts.isolate_last()
+    led = [*first.leading]
+    for group in led:
+        group.start_proposal(b"a", Answer())
+    hosts.turn()
+    hosts.isolate_last(False)
+    settled(hosts, 5)
+    assert [hosts.schedulers[2].groups[group.id].applied for group in led] == [3] * 20

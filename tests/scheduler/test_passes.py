@@ -15,6 +15,7 @@ from multiraft.engine.liveness.quiescence import TURNS_MIN
 from multiraft.engine.peers import peer as peer_room
 from multiraft.engine.queues.inbox import PIECE_MESSAGES
 from multiraft.engine.raft.core import RaftRole
+from multiraft.engine.raft.progress import PROBE
 from multiraft.engine.scheduler.apply import CLOCK_CHECK_ENTRIES, PIECE_GROUPS, Applier
 from multiraft.engine.scheduler.pass_plan import FEW, MANY, MANY_GROUPS, PassPlan
 from multiraft.engine.scheduler.scheduler import BACKLOG_MESSAGES
@@ -139,11 +140,14 @@ def test_a_broken_link_is_told_to_many_groups_in_several_passes(monkeypatch: pyt
     hosts = slow(6 * peer_room.PIECE_GROUPS)
     scheduler = hosts.schedulers[0]
     led = sum(group.raft.role is RaftRole.LEADER for group in scheduler.groups.values())
+    for group in scheduler.groups.values():
+        scheduler.wake(group)
     scheduler.peer_down(PEER.address, Lane.BULK, "broken")
     told: list[int] = []
     while scheduler._calls:
         scheduler.run_pass()
-        told.append(sum(group.awake for group in scheduler.groups.values()))
+        followers = [each for group in scheduler.leading for _, each in group.raft.tracker.others]
+        told.append(sum(each.state is PROBE for each in followers))
     assert len(told) > 1, "a pass may end between two pieces"
     assert told[0] < led <= told[-1]
 

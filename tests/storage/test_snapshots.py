@@ -166,6 +166,16 @@ def test_a_removed_group_leaves_nothing() -> None:
     assert store.files(7) == []
 
 
+@pytest.mark.parametrize("count", [3, 1000])
+def test_the_files_of_many_groups_are_removed_without_a_look_for_each(count: int) -> None:
+    files, store, _ = written()
+    store.write(6, 1, point(1), [b"x"])
+    before = files.operations.total()
+    store.remove_all(range(7, 7 + count))
+    assert files.operations.total() - before < 20
+    assert files.list(f"{DATA}/snapshots") == ["6"]
+
+
 def test_what_a_stop_left_unfinished_is_removed_at_the_next_start() -> None:
     files, store, file = written()
     sink = store.sink(attrs.evolve(offer_of(file), snapshot=point(9)))

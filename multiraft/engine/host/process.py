@@ -53,7 +53,7 @@ MIDDLE_S: Final = 4.0
 
 UNFROZEN_OBJECTS: Final = 10_000
 """Survivors of a collection above this number are frozen. Visiting so many takes a few milliseconds."""
-FREEZE_GROUPS: Final = 1000
+FREEZE_GROUPS: Final = 200
 """So many new groups are frozen without a collection."""
 OWN_FROZEN_OBJECTS: Final = 1000
 """With more frozen objects, the program has called `gc.freeze`. Python 3.12 starts with a few hundred."""
@@ -70,6 +70,8 @@ BLOCK_S: Final = 1.5e-7
 """The cost of a full collection for each memory block, until it is measured."""
 GROUP_BLOCKS: Final = 60
 """About how many memory blocks a group has."""
+GROUP_BYTES: Final = 5000
+"""About what they take. Without this, new groups would look like garbage that calls for a full collection."""
 STEP_S, STEP_PAUSE_S = 0.003, 0.03
 """Removed groups are freed in steps of the first length, with pauses of the second."""
 
@@ -132,7 +134,7 @@ class OldObjects(Heap):
         self.is_frozen = self._may_freeze = False
         self._groups = self._unfrozen_groups = self._lost_groups = 0
         self._blocks = self._resident = 0
-        """The heap's size after the last full collection. New groups add to its blocks."""
+        """The heap's size after the last full collection. New groups add to it."""
         self._collected_at = self._step_at = self._block_s = 0.0
         self._factor = FACTOR_MIN
         self._mark: list[object] = []
@@ -188,6 +190,7 @@ class OldObjects(Heap):
         elif change and self._blocks:
             self._unfrozen_groups += change
             self._blocks += GROUP_BLOCKS * change
+            self._resident += GROUP_BYTES * change
 
     def collect_young(self, *, with_survivors: bool) -> None:
         if not self._blocks or self._unfrozen_groups >= FREEZE_GROUPS:  # groups are not garbage

@@ -548,8 +548,7 @@ class _Creation:
         self._scheduler.file_executor.submit(self._delete_files, self._cleared)
 
     def _delete_files(self) -> None:
-        for group_id in self._ids:
-            self._env.snapshots.remove(group_id)
+        self._env.snapshots.remove_all(self._ids)
 
     def _cleared(self, _: None, error: BaseException | None) -> None:
         if error is None:

@@ -278,11 +278,27 @@ class Routes:
             # Hosts that start together are not all there at once, which is nothing to worry about.
             self._events.emit(PeerDown(address, reason), None if before else INFO)
         if lane is Lane.BULK:
-            peer.connected, peer.host_id = False, 0
-            self._host.call_soon(partial(self._closed, peer))
+            host_id, peer.connected, peer.host_id = peer.host_id, False, 0
+            self._host.call_soon(partial(self._closed, peer, host_id))
 
-    def _closed(self, peer: Peer) -> None:
-        self._host.call_next([partial(self._lost, peer, piece) for piece in pieces_of(peer.groups)])
+    def _closed(self, peer: Peer, host_id: int) -> None:
+        """Unless a host may have moved, this concerns only groups that are awake.
+
+        A leader at rest has nothing on its way. It is woken when the session ends, and probes when the link
+        is back.
+        """
+        groups = peer.groups
+        if not self._may_be_elsewhere(peer, host_id):
+            groups = {group.id for group in self._host.awake} & groups
+        self._host.call_next([partial(self._lost, peer, piece) for piece in pieces_of(groups)])
+
+    def _may_be_elsewhere(self, lost: Peer, host_id: int) -> bool:
+        """Whether members that were sought at `lost`, where `host_id` answered, may need another route."""
+        others = [each for each in self._sender.peers.values() if each is not lost]
+        if lost.misfit or not lost.listed:
+            return True
+        ids = (host_id, lost.left_for)
+        return any(not each.connected or each.is_elsewhere or each.host_id in ids for each in others)
 
     def _lost(self, peer: Peer, piece: list[GroupId]) -> None:
         """The link to `peer` broke: these groups have members there."""
