@@ -6,7 +6,7 @@ worker threads), so that the simulator can own it. Nothing here imports trio.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Final, Protocol, TypeVar, runtime_checkable
 
@@ -404,6 +404,14 @@ class GroupLog(LogReader, Protocol):
 
     def state_file(self) -> SnapshotFile | None:
         """That state, read back as a file in memory. Raises: CorruptRecord, StorageFailed."""
+
+    def joined_runs(
+        self, first: Index, last: Index, max_bytes: int, joined_to: Index, origins: Container[MemberId] | None
+    ) -> list[Run]:
+        """As `runs`, but neighbouring small runs of proposals come as one, and lose their tags.
+
+        That concerns those up to `joined_to` that have the same term and one of `origins`; None: any.
+        """
 
     def bytes_after(self, index: Index) -> int:
         """What the entries above `index` weigh in the log. Costs what there is of them."""

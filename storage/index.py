@@ -14,6 +14,8 @@ from __future__ import annotations
 from array import array
 from typing import Final
 
+from multiraft.storage.raw import sum_from
+
 STRIDE: Final = 5
 FIRST: Final = 0
 LAST: Final = 1
@@ -77,10 +79,10 @@ def holes(rows: array[int], base: int) -> int | None:
 
     `rows` is not empty.
     """
-    firsts, lasts = rows[FIRST::STRIDE], rows[LAST::STRIDE]
     # Rows do not overlap: if together they hold as many entries as there are between their ends,
     # none is missing. Millions of rows are counted like this in no time.
-    if firsts[0] <= base + 1 and sum(lasts) - sum(firsts) + len(firsts) == lasts[-1] + 1 - firsts[0]:
+    entries = sum_from(rows, LAST, STRIDE) - sum_from(rows, FIRST, STRIDE) + len(rows) // STRIDE
+    if rows[FIRST] <= base + 1 and entries == rows[-4] + 1 - rows[FIRST]:
         return None
     expected = base + 1
     for at in range(0, len(rows), STRIDE):

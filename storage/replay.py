@@ -37,6 +37,7 @@ from multiraft.storage.format import (
 )
 from multiraft.storage.group import StoredGroup
 from multiraft.storage.index import OFFSET_BITS
+from multiraft.storage.records import index_runs
 from multiraft.storage.segment import Batch, Segment
 from multiraft.storage.shelf import Shelf
 
@@ -82,9 +83,11 @@ class Replay:
         """Raises: CorruptRecord for a record that this version cannot have written."""
         base = batch.offset + BATCH_HEADER_BYTES - batch.start
         at, left = batch.start, batch.header.records
+        end, place = batch.start + batch.header.length, (segment.sequence << OFFSET_BITS) + base
         try:
             while True:
-                at, left = self._runs(batch, segment, base, at, left)
+                at, left, live = index_runs(batch.data, at, end, left, self._groups, place)
+                segment.live += live
                 # One record of another kind, or one with which something is wrong; or the end.
                 record = next(records_of(batch, at, left), None)
                 if record is None:
@@ -97,33 +100,6 @@ class Replay:
             raise CorruptRecord(segment.name, base + at, str(error), later=later) from None
         self.records += batch.header.records
         segment.records += batch.header.records
-
-    def _runs(self, batch: Batch, segment: Segment, base: int, at: int, left: int) -> tuple[int, int]:
-        """Replay records from byte `at` on while each is one more run of proposals at the end of its
-        group's log.
-
-        A log is made of little else, and starting takes as long as this does, so it does what
-        `StoredGroup.place` would, with as few calls as may be. Returns where that ends, and how
-        many of the `left` records are left there.
-        """
-        data, unpack, groups = batch.data, ENTRIES_HEAD.unpack_from, self._groups
-        end = batch.start + batch.header.length
-        place = (segment.sequence << OFFSET_BITS) + base
-        live = 0
-        while left and at + ENTRIES_HEAD_BYTES <= end:
-            kind, change, _, body, group, first, term, _, _, count, _ = unpack(data, at)
-            length = RECORD_HEAD_BYTES + body
-            if kind != ENTRIES or change or not count or length < ENTRIES_HEAD_BYTES or at + length > end:
-                break
-            rows = groups[group].rows if group in groups else None
-            if not rows or rows[-4] >= first:
-                break
-            rows.extend((first, first + count - 1, term, place + at, length))
-            live += length
-            at += length
-            left -= 1
-        segment.live += live
-        return at, left
 
     def check(self) -> None:
         """Raises: CorruptRecord when a group's earlier records should be there and are not."""

@@ -6,7 +6,7 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.queues.committed import HOPE_TIMEOUTS
 from multiraft.engine.raft.core import RaftRole
 from multiraft.engine.scheduler.scheduler import Scheduler
-from multiraft.storage.group import READ_RUNS_MAX
+from multiraft.storage.group import READ_RECORDS_MAX
 from tests.scheduler.many import Hosts
 
 GROUPS = 30
@@ -114,14 +114,14 @@ def test_without_any_election_in_sight_all_is_applied_all_the_same() -> None:
 
 
 def test_a_long_log_is_read_in_pieces() -> None:
-    """No group keeps a pass for longer than it takes to read so many runs."""
-    entries = READ_RUNS_MAX + 20
+    """No group keeps a pass for longer than it takes to read so many records."""
+    entries = READ_RECORDS_MAX + 20
     hosts = written(entries, groups=1)
     hosts.restart()
     (group,) = hosts.schedulers[0].groups.values()
     before = group.applied
     hosts.schedulers[0].run_pass()
-    assert 0 < group.applied - before <= READ_RUNS_MAX
+    assert 0 < group.applied - before <= READ_RECORDS_MAX
     assert group.replay_to
     hosts.until_led(1, 10)
     for _ in range(5):

@@ -93,7 +93,7 @@ def test_calls_cost_no_more_however_long_a_member_is_away(trouble, shape):
 @pytest.fixture
 def returned(monkeypatch):
     """The last host is back, and its window has room for two of its backlogs."""
-    monkeypatch.setattr(catch_up, "WINDOW_WEIGHT", 80 * catch_up.ENTRY_WEIGHT)
+    monkeypatch.setattr(catch_up, "WINDOW_WEIGHT", 2 * catch_up.GROUP_WEIGHT_MIN)
     cluster = Outage()
     cluster.cut_off()
     cluster.load(40)

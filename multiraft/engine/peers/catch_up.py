@@ -27,7 +27,7 @@ from multiraft.types import Index, MemberId
 
 WINDOW_WEIGHT: Final = 8 << 20
 """Backlogs in flight to one host, in bytes. Half of a link's outbox, so that new entries still fit."""
-ENTRY_WEIGHT: Final = 512
+ENTRY_WEIGHT: Final = 64
 """What an entry weighs beside its bytes. Small ones cost CPU time, not bandwidth."""
 GROUP_WEIGHT_MIN: Final = WINDOW_WEIGHT // 1024
 """Bounds the backlogs that each pass checks."""

@@ -10,7 +10,7 @@ it waits here, and is taken in pieces.
 
 Order and bounds. At the end of each pass, what is left of its time, but at least one piece: so
 it never starves, whatever the load. A piece is what `RaftLog.take_committed` hands out at once: up to
-`READ_RUNS_MAX` runs (storage/group.py) and `max_apply_bytes` of one group; the next one follows when it is
+`READ_RECORDS_MAX` records (storage/group.py) and `max_apply_bytes` of one group; the next follows when it is
 applied, after those of all others. Groups in which a proposal or a read waits go first. While groups
 of this host wait for a leader, and as long as one of them gets one now and then, elections go first:
 then the others have no more than one piece for each pass that there is anyway, and nobody runs for them.
