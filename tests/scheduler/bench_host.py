@@ -148,6 +148,7 @@ class BenchHost:
         *,
         number: int = 1,
         epoch: int = 1,
+        connect: Callable[[Hello], Any] = lambda _: Wires(),
         **settings: Any,
     ) -> None:
         self.files = MemoryFiles() if files is None else files
@@ -158,7 +159,7 @@ class BenchHost:
         self.look_s = 0.0
         """What each look at the clock costs."""
         self.failures: list[MultiraftError] = []
-        self.wires = Wires()
+        self.wires = connect(self.hello)
         self.apply_executor = HeldExecutor()
         self.snapshot_executor = HeldExecutor()
         self.store: Store = open_store(

@@ -1,0 +1,320 @@
+"""A host sends its snapshots a few at a time, the urgent ones first, and no file outlasts its use."""
+
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.snapshots.lines import Lines, Size, Urgency
+from multiraft.engine.snapshots.send import STATE
+from multiraft.errors import StorageFull
+from multiraft.messages import Hello
+from multiraft.protocols import RESTORED_PROTOCOL, STATES_PROTOCOL
+from tests.scheduler.bench_host import Answer
+from tests.snapshots.hosts import BUSY, Blocking, Durable, Hosts, InMemory, Unmeasured
+
+pytestmark = pytest.mark.slow
+
+LARGE = 300_000
+
+
+def left_behind(kind, groups, size, *, new_leader=False, **settings):
+    """The last host needs a snapshot of each group. With a `new_leader`, they end with its empty entry."""
+    hosts = Hosts(kind, dict.fromkeys(range(1, groups + 1), size), snapshot_keep_entries=0, **settings)
+    hosts.sites[2].cut_power()
+    hosts.write(hosts.sizes, 2)
+    for site in hosts.running():
+        for group in site.groups.values():
+            site.make_durable(group)
+    hosts.tick(3)
+    if new_leader:
+        hosts.lead(hosts.sites[1])
+    return hosts, hosts.sites[2]
+
+
+def assert_no_files(hosts):
+    hosts.tick(25)
+    assert [each.snapshot_files() for each in hosts.running()] == [[]] * len(hosts.running())
+    for site in hosts.running():
+        sync_deletions(site)
+
+
+def sync_deletions(site):
+    """As the file system does after a while. Until then a power cut brings the files back."""
+    for name in site.files.list("/data/snapshots"):
+        site.files.sync_folder(f"/data/snapshots/{name}")
+
+
+def assert_whole_after_a_power_cut(hosts, site):
+    site.cut_power()
+    site.start()
+    assert [each.failed for each in site.groups.values()] == [None] * len(hosts.sizes)
+    hosts.copied(site)
+
+
+@pytest.mark.parametrize("kind", [Durable, Unmeasured, Blocking])
+@pytest.mark.parametrize("new_leader", [False, True])
+def test_few_files_exist_at_a_time_and_none_stays(kind, new_leader):
+    hosts, away = left_behind(kind, 20, LARGE, new_leader=new_leader)
+    away.start()
+    assert sorted(hosts.copied(away)) == [*range(1, 21)]
+    assert_no_files(hosts)
+    assert 0 < max(each.most_files for each in hosts.sites[:2]) <= 5, "with one of the small group"
+    assert away.most_files <= 9
+    for site in hosts.sites:
+        assert_whole_after_a_power_cut(hosts, site)
+        assert site.restored == []
+
+
+@pytest.mark.parametrize("new_leader", [False, True])
+@pytest.mark.parametrize("victim", ["sender", "receiver"])
+@pytest.mark.parametrize("comes_back", [False, True])
+def test_a_power_cut_at_any_step_loses_nothing_and_leaves_no_file(victim, new_leader, comes_back):
+    for steps in count(1):
+        hosts, away = left_behind(Durable, 1, 1000, new_leader=new_leader)
+        site, left = hosts.leader(1) if victim == "sender" else away, iter(range(steps, -9, -1))
+        away.start()
+        hosts.until(site.snapshot_files)
+        hosts.tick(1, lambda left=left: not next(left))
+        is_over = not site.snapshot_files()
+        if not comes_back:
+            sync_deletions(site)
+        assert_whole_after_a_power_cut(hosts, site)
+        hosts.copied(away)
+        assert_no_files(hosts)
+        if is_over:
+            break
+    assert steps > 2
+
+
+def test_a_received_file_stays_while_a_host_could_not_read_what_replaces_it():
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True)
+    old = hosts.sites[0]
+    old.cut_power()
+    for protocol in (None, RESTORED_PROTOCOL - 1):  # it is down, and then it is older
+        if protocol is None:
+            away.start()
+        else:
+            old.start(protocol)
+        hosts.copied(away)
+        hosts.tick(25)
+        assert len(away.files_of(1)) == 1
+        assert away.groups[1].meta.restored is None
+    old.cut_power()
+    old.start()
+    assert_no_files(hosts)
+
+
+def test_what_replaces_the_file_outlasts_forcing_and_hides_no_lost_state():
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True)
+    away.start()
+    hosts.copied(away)
+    assert_no_files(hosts)
+    away.host.recovery.force(away.groups[1], 3, 99, forced := Answer())
+    hosts.until(lambda: forced.told)
+    assert (forced.error, forced.value.machine.count) == (None, 2)
+    away.cut_power()
+    away.drive.clear()
+    away.start()
+    assert "needs an intact snapshot" in str(away.groups[1].failed)
+
+
+def test_group_records_of_format_8_are_read():
+    data = Path(__file__).parents[1].joinpath("formats", "group-record-8.cbor").read_bytes()
+    assert GroupMeta.decode(data) == GroupMeta(3, 9, hosts={1: 11}, restored=(40, 42))
+    assert GroupMeta.decode(data).encode() == data
+
+
+def test_a_programs_file_stays_beside_a_received_one():
+    hosts, away = left_behind(Durable, 1, 1000)
+    away.start()
+    hosts.until(lambda: 1 in away.restored)
+    away.want_snapshot(away.groups[1], asked := Answer())
+    hosts.tick(25)
+    assert_whole_after_a_power_cut(hosts, away)
+    hosts.tick(25)
+    assert away.files_of(1) == [asked.value]
+
+
+def test_a_sender_with_little_room_writes_one_file_at_a_time():
+    hosts, away = left_behind(Durable, 6, LARGE)
+    hosts.sites[0].host.scheduler.disk_free_bytes = 3 * LARGE
+    away.start()
+    hosts.until(lambda: BUSY in away.restored and not hosts.sites[0].files_of(BUSY))
+    hosts.sites[0].most_files = 0
+    hosts.copied(away)
+    assert hosts.sites[0].most_files == 1
+
+
+def test_a_file_that_does_not_fit_holds_up_no_other():
+    hosts, away = left_behind(Unmeasured, 8, LARGE)
+    leader = hosts.sites[0]
+    hosts.sizes.update(dict.fromkeys((1, 2, 3, 4), 20 * LARGE))
+    leader.files.capacity = 1 << 40
+    leader.files.capacity += 10 * LARGE - leader.files.room("/data")[0]
+    away.start()
+    hosts.until(lambda: {*away.restored} == {5, 6, 7, 8, BUSY})
+    leader.files.capacity = None
+    hosts.copied(away)
+    assert_no_files(hosts)
+
+
+def test_groups_that_are_refused_hold_up_no_other():
+    hosts, away = left_behind(Durable, 8, LARGE)
+
+    def refuse(hello, offer):
+        if offer.group <= 4:
+            raise StorageFull("it does not fit")
+        return away.host.scheduler.snapshot_sink(hello, offer)
+
+    away.snapshot_sink = refuse
+    away.start()
+    hosts.until(lambda: {*away.restored} == {5, 6, 7, 8, BUSY})
+    before = hosts.sites[0].statistics().snapshots_taken
+    hosts.tick(100)
+    assert hosts.sites[0].statistics().snapshots_taken - before <= 30, "files are not written again at once"
+    del away.snapshot_sink
+    hosts.copied(away)
+    assert_no_files(hosts)
+
+
+def test_a_receiver_that_installs_slowly_collects_few_files():
+    hosts, away = left_behind(Durable, 20, LARGE)
+    away.start()
+    away.is_slow = True
+    hosts.tick(90)
+    assert len(away.snapshot_files()) == 4, "the sender waits for the installations"
+    hosts.tick(400)
+    assert len(away.snapshot_files()) == 9, "and then the receiver refuses more"
+    away.is_slow = False
+    hosts.copied(away)
+    assert_no_files(hosts)
+
+
+def test_transfers_and_restores_share_the_receivers_room():
+    hosts, away = left_behind(Durable, 6, LARGE)
+    away.start()
+    away.is_slow, away.files.capacity = True, 1 << 40
+    away.files.capacity += 5 * LARGE - away.files.room("/data")[0]
+    hosts.tick(90)
+    assert len(away.snapshot_files()) == 3, "each needs twice its size, and one is small"
+    away.is_slow = False
+    hosts.copied(away)
+
+
+@pytest.mark.parametrize("has_majority", [True, False])
+def test_groups_with_waiting_calls_go_first(has_majority):
+    hosts, away = left_behind(Durable, 30, LARGE)
+    away.start()
+    hosts.until(lambda: len(away.restored) > 2)
+    if not has_majority:
+        hosts.sites[1].cut_power()
+    before, answers = len(away.restored), [hosts.propose(group) for group in (29, 30)]
+    hosts.until(lambda: {29, 30} <= {*away.restored} and all(each.told for each in answers))
+    assert len(away.restored) - before <= 8
+    hosts.copied(away)
+
+
+def test_urgent_members_go_first_and_nobody_starves():
+    lines, order = Lines(max_snapshots_sent=1), []
+    lines.wait("idle", "h", Size.LARGE, Urgency.NONE)
+    lines.wait("no majority", "h", Size.LARGE, Urgency.SOME)
+    for number in range(20):
+        lines.wait(number, "h", Size.LARGE, Urgency.BLOCKED)
+        transfer, _ = next(lines.turns(lambda *_: True))
+        order.append(transfer)
+    assert order[:8] == [0, 1, 2, "idle", 3, 4, 5, "no majority"]
+
+
+def test_a_hung_peer_and_large_states_hold_up_only_their_own_line():
+    lines, started = Lines(max_snapshots_sent=2), []
+    for address, size in (("hung", Size.LARGE), ("hung", Size.SMALL), ("b", Size.LARGE), ("c", Size.LARGE)):
+        for number in range(50):
+            lines.wait((address, size, number), address, size, Urgency.NONE)
+    lines.wait(("hung", "blocked"), "hung", Size.LARGE, Urgency.NONE)
+    for transfer, slot in lines.turns(lambda *_: True):
+        lines.take(slot)
+        started.append(transfer[:2])
+    assert [started.count((each, Size.LARGE)) for each in ("hung", "b", "c")] == [2, 2, 2]
+    assert started.count(("hung", Size.SMALL)) == 24
+    lines.wait(("hung", "blocked"), "hung", Size.LARGE, Urgency.BLOCKED)
+    assert next(lines.turns(lambda *_: True))[0] == ("hung", "blocked")
+
+
+def test_both_hosts_know_what_is_still_lacking():
+    hosts, away = left_behind(Durable, 10, LARGE)
+    leader = hosts.sites[0]
+    away.start()
+    away.is_slow = True
+    hosts.tick(25)
+    owed = leader.arrears.owed[away.address]
+    assert owed.groups == 11
+    assert 7 * LARGE <= owed.bytes == away.arrears.own_bytes() <= 10 * LARGE
+    away.is_slow = False
+    hosts.copied(away)
+    hosts.tick(45)
+    assert (leader.arrears.owed, away.arrears.own_bytes()) == ({}, 0)
+
+
+# --- states that are in the log -----------------------------------------------------------------------
+
+
+def with_logged_states():
+    hosts = Hosts(InMemory, dict.fromkeys(range(1, 11), 100))
+    hosts.sites[2].cut_power()
+    hosts.write(hosts.sizes, 20)
+    hosts.age(2)
+    return hosts, hosts.sites[2]
+
+
+@pytest.mark.parametrize("protocol", [STATES_PROTOCOL - 1, STATES_PROTOCOL])
+def test_a_logged_state_needs_no_file_unless_the_host_is_older(protocol):
+    hosts, away = with_logged_states()
+    away.start(protocol)
+    assert len(hosts.copied(away)) == 10
+    assert away.most_files == (0 if protocol == STATES_PROTOCOL else 11)
+    assert_whole_after_a_power_cut(hosts, away)
+
+
+def test_a_power_cut_while_a_logged_state_arrives_loses_nothing():
+    for steps in count(1):
+        hosts, away = with_logged_states()
+        away.start()
+        hosts.until(lambda away=away: away.groups[1].raft.log.unstable.snapshot or away.restored)
+        for _ in range(steps - 1):
+            hosts.step()
+        is_over = 1 in away.restored
+        assert_whole_after_a_power_cut(hosts, away)
+        if is_over:
+            break
+    assert steps > 1
+
+
+def test_a_logged_state_that_is_lost_is_sent_again():
+    hosts, away = with_logged_states()
+    away.start()
+    told = away.questions.responds.pop(STATE)
+    hosts.tick(10)
+    assert away.restored == []
+    away.questions.responds[STATE] = told
+    assert len(hosts.copied(away)) == 10
+
+
+def test_a_damaged_or_misdirected_state_is_ignored():
+    hosts, away = with_logged_states()
+    away.start()
+    bodies = []
+    told, away.questions.responds[STATE] = away.questions.responds[STATE], lambda *word: bodies.append(word)
+    hosts.until(lambda: bodies)
+    (hello, body), *_ = bodies
+    for at in range(len(body)):
+        told(hello, body[:at])
+        if at not in range(1, 5):  # a term, for one, cannot be checked
+            told(hello, body[:at] + bytes([body[at] ^ 0x81]) + body[at + 1 :])
+    told(Hello("c", 77, 1, hello.address), body)
+    hosts.tick()
+    assert away.restored == []
+    told(hello, body)
+    hosts.tick()
+    assert len(away.restored) == 1
