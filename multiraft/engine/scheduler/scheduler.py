@@ -628,6 +628,7 @@ class Scheduler(HostState):
         self._attachments.check(group)
         self._installer.forget(group)
         self._snapshot_sender.forget(group)
+        self.shrinker.forget(group)
         self.splits.forget(group)
         self._requests.forget(group)
         self._committed.forget(group)

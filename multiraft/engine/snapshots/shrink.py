@@ -32,6 +32,8 @@ class LogShrinker:
         """The groups that this round has yet to visit."""
         self._holders: dict[GroupId, tuple[int, str]] = {}
         """Groups that kept old entries at their last visit: the weight of their logs, and the reason."""
+        self._proposals: dict[Group, tuple[int, int]] = {}
+        """The index up to which each group's entries were last to go, and `last_proposal` of that."""
         self._usage = store.usage()
         self._shares: dict[Group, float] = {}
         """Snapshots under way, and their shares of the window (`budget.Costs`)."""
@@ -105,7 +107,7 @@ class LogShrinker:
         decision = decide(facts, host.disk_free_bytes if host.disk_full else None)
         if decision.step is Step.KEEP:
             return decision
-        index = last_proposal(group, decision.index, budget.own_entries_max(limit, len(host.groups)))
+        index = self._last_proposal(group, decision.index)
         weight = group.log.weight_after(0)
         is_worth_it = host.disk_full or budget.frees_enough(
             freed=weight - group.log.weight_after(index),
@@ -117,6 +119,19 @@ class LogShrinker:
         return Decision(
             decision.step if index > facts.base and is_worth_it else Step.KEEP, index, decision.reason
         )
+
+    def _last_proposal(self, group: Group, old: int) -> int:
+        """An idle host that is over its budget asks the same in every round, and must not read it again."""
+        asked, found = self._proposals.get(group, (0, 0))
+        if asked != old:
+            most = budget.own_entries_max(self._usage.budget, len(self._host.groups))
+            found = last_proposal(group, old, most)
+            self._proposals[group] = old, found
+        return found
+
+    def forget(self, group: Group) -> None:
+        """The group stopped."""
+        self._proposals.pop(group, None)
 
     def _facts(self, group: Group, old: int) -> GroupLogFacts:
         is_full, durable = self._host.disk_full is not None, group.machine.snapshot_on_demand

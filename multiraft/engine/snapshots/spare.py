@@ -36,6 +36,8 @@ class _Spare:
     file: SnapshotFile
     synced: Index | None
     """The machine's `applied_index` at a sync with which it had the file's state. None: there was none."""
+    captured: Index
+    """The entries that the group had applied then."""
 
 
 class SpareFiles:
@@ -65,13 +67,13 @@ class SpareFiles:
         self.forget(group)
         file = group.snapshot_file
         if file is not None and group.machine.snapshot_on_demand and is_temporary(file):
-            self._spare[group] = _Spare(file, synced)
+            self._spare[group] = _Spare(file, synced, file.snapshot.index)
 
     def synced(self, group: Group, captured: Index, stands: Index) -> None:
         """The machine was synced with the entries up to `captured`, and says that it is at `stands`."""
         spare = self._spare.get(group)
         if spare is not None and captured >= spare.file.snapshot.index:
-            spare.synced = stands
+            spare.synced, spare.captured = stands, captured
             self.unsynced.pop(group, None)
 
     def forget(self, group: Group) -> None:
@@ -114,6 +116,8 @@ class SpareFiles:
         elif group.meta.restored != (spare.synced, point) and self._all_can_read_it():
             group.meta = attrs.evolve(group.meta, restored=(spare.synced, point))
             group.host.call_soon(partial(self._record, group))
+        elif group.applied > spare.captured:
+            spare.synced = None  # if a proposal has followed, another sync does without the metadata
 
     def _record(self, group: Group) -> None:
         if group.failed is None:
