@@ -552,6 +552,9 @@ class SnapshotStore(Protocol):
     def drop_outdated(self, file: SnapshotFile) -> None:
         """Delete a file that is `for_budget` or `received`, and that no restart needs."""
 
+    def drop_parts(self, group: GroupId, index: Index) -> None:
+        """Delete what transfers have left of the group's snapshots up to that index."""
+
     def in_memory(self, data: bytes) -> SnapshotFile:
         """Verify the bytes of a small file that another host has sent. No I/O. Raises: ValueError."""
 

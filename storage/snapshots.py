@@ -49,6 +49,7 @@ _LOOK_BYTES: Final = 1 << 20
 
 _WHOLE: Final = re.compile(r"[0-9]{20}-[0-9]{20}(-[0-9a-f]{16}|-budget)?\.snap")
 _UNFINISHED: Final = re.compile(r".+\.snap(\.tmp|\.[0-9a-f]{16}\.part)")
+_PART: Final = re.compile(r"[0-9]{20}-[0-9]{20}\.snap\.[0-9a-f]{16}\.part")
 _GROUP: Final = re.compile(r"[1-9][0-9]{0,18}")
 
 
@@ -248,6 +249,8 @@ class SnapshotFiles:
         others = sum(size - each.offset for each, size in [*self.receiving.items()])
         if missing + others + promised > free:
             sink.abort()
+            if not sink.offset:
+                self.drop_parts(offer.group, offer.snapshot.index)
             raise StorageFull(
                 f"other snapshots need the room on the disk of {self._data_dir}; try again later"
             )
@@ -260,6 +263,13 @@ class SnapshotFiles:
             path = f"{folder}/{name}"
             if path != but and _UNFINISHED.fullmatch(name) and name.endswith(_RECEIVING):
                 self._files.remove(path)
+
+    def drop_parts(self, group: int, index: int) -> None:
+        folder = self._folder(group)
+        for name in self._files.list(folder) if self._files.exists(folder) else ():
+            if _PART.fullmatch(name) and _index_of(name) <= index:
+                with suppress(FileNotFoundError):  # its sink may delete it too
+                    self._files.remove(f"{folder}/{name}")
 
     def keep_folder(self, folder: str) -> None:
         """Return when a folder would survive a power cut: before anything gets its final name there."""

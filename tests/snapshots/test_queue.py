@@ -3,12 +3,14 @@
 from itertools import count
 from pathlib import Path
 
+import attrs
 import pytest
 
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.snapshots.lines import Lines, Size, Urgency
 from multiraft.engine.snapshots.send import STATE
 from multiraft.errors import StorageFull
+from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Hello
 from multiraft.protocols import RESTORED_PROTOCOL, STATES_PROTOCOL
 from tests.scheduler.bench_host import Answer
@@ -106,6 +108,19 @@ def test_a_received_file_stays_while_a_host_could_not_read_what_replaces_it():
     assert_no_files(hosts)
 
 
+def test_it_goes_all_the_same_once_its_group_is_written_to():
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True)
+    hosts.sites[0].cut_power()
+    away.start()
+    hosts.copied(away)
+    hosts.tick(25)
+    hosts.write(hosts.sizes)
+    hosts.tick(10)
+    assert_no_files(hosts)
+    assert away.groups[1].meta.restored is None
+    assert_whole_after_a_power_cut(hosts, away)
+
+
 def test_what_replaces_the_file_outlasts_forcing_and_hides_no_lost_state():
     hosts, away = left_behind(Durable, 1, 1000, new_leader=True)
     away.start()
@@ -124,6 +139,21 @@ def test_group_records_of_format_8_are_read():
     data = Path(__file__).parents[1].joinpath("formats", "group-record-8.cbor").read_bytes()
     assert GroupMeta.decode(data) == GroupMeta(3, 9, hosts={1: 11}, restored=(40, 42))
     assert GroupMeta.decode(data).encode() == data
+
+
+def test_the_part_of_a_broken_transfer_goes_once_the_member_has_caught_up_without_it():
+    hosts = Hosts(Durable, {1: LARGE})
+    _, _, member = hosts.sites
+    group = member.groups[1]
+    point = attrs.evolve(group.log.snapshot_point, index=group.applied + 2, term=group.raft.term)
+    offer = SnapshotOffer(1, group.generation, 1, 3, group.raft.term, point, LARGE, bytes(32))
+    sink = member.snapshot_sink(hosts.sites[0].host.hello, offer)
+    sink.write(bytes(1000))
+    sink.abort()
+    hosts.tick(25)
+    assert len(member.snapshot_files()) == 1, "a transfer may resume"
+    hosts.write([1], 2)
+    assert_no_files(hosts)
 
 
 def test_a_programs_file_stays_beside_a_received_one():

@@ -9,6 +9,7 @@ from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.queues.background import Background
 from multiraft.errors import StorageFailed
 from multiraft.interfaces import SnapshotFile, SnapshotStore
+from multiraft.types import Index
 
 
 class KeptFiles:
@@ -20,6 +21,8 @@ class KeptFiles:
         self._background = background
         self.pinned: dict[Group, list[SnapshotFile]] = {}
         """Received files that are not installed yet."""
+        self.arriving: dict[Group, Index] = {}
+        """The index of each snapshot whose transfer has begun. If it broke, its part waits for the next."""
         self._early: dict[Group, set[str]] = {}
         """Paths of early files, which are not among the `max_snapshot_files`."""
 
@@ -45,6 +48,12 @@ class KeptFiles:
         if not file.data and file.snapshot.index <= group.raft.committed:
             self.drop(group, file)
 
+    def drop_parts(self) -> None:
+        """Delete what broken transfers have left to members that have caught up without them."""
+        for group in [each for each, index in self.arriving.items() if index <= each.raft.committed]:
+            drop = partial(self._store.drop_parts, group.id, self.arriving.pop(group))
+            self._background.at_files(group.machine, drop, self._pruned)
+
     def installed(self, group: Group, file: SnapshotFile) -> None:
         """The machine was restored from a received snapshot, which the log has recorded."""
         had_file = group.snapshot_file is not None
@@ -62,8 +71,8 @@ class KeptFiles:
         self._early.get(group, set()).discard(file.path)
 
     def forget(self, group: Group) -> None:
-        self.pinned.pop(group, None)
-        self._early.pop(group, None)
+        for each in (self.pinned, self.arriving, self._early):
+            each.pop(group, None)
 
     def shrunk(self, group: Group, replaced: SnapshotFile | None = None) -> None:
         """The budget's compaction record is durable. Only now may the file go that the group stood on."""

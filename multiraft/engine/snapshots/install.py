@@ -92,7 +92,9 @@ class Installer:
         # A durable machine writes the state once more, while the file is still there.
         beside = offer.file_bytes if group.machine.snapshot_on_demand else 0
         promised = sum(file.file_bytes for each, file in pinned if each.machine.snapshot_on_demand)
-        return self._store.sink(offer, beside, promised)
+        sink = self._store.sink(offer, beside, promised)
+        snapshots.files.arriving[group] = offer.snapshot.index
+        return sink
 
     def state_told(self, peer: Hello, body: bytes) -> None:
         """A snapshot has come in a message. It gets no file: the log stores it, with the record of it.
@@ -152,6 +154,7 @@ class Installer:
         assert file is not None, "a finished sink knows its file"
         if group is None or group.failed is not None:
             return
+        self._snapshots.files.arriving.pop(group, None)
         self._snapshots.files.pin(group, file)
         self._host.call_soon(partial(self._step_snapshot, group, offer, file, peer))
 

@@ -103,29 +103,35 @@ class LogShrinker:
         return acts
 
     def _decide(self, group: Group, facts: GroupLogFacts) -> Decision:
-        host, limit = self._host, self._usage.budget
+        host = self._host
         decision = decide(facts, host.disk_free_bytes if host.disk_full else None)
         if decision.step is Step.KEEP:
             return decision
-        index = self._last_proposal(group, decision.index)
         weight = group.log.weight_after(0)
-        is_worth_it = host.disk_full or budget.frees_enough(
-            freed=weight - group.log.weight_after(index),
-            weight=weight,
-            hurries=self._snapshots.costs.hurries,
-            budget=limit,
-            groups=len(host.groups),
-        )
-        return Decision(
-            decision.step if index > facts.base and is_worth_it else Step.KEEP, index, decision.reason
-        )
+
+        def is_worth_it(index: int) -> bool:
+            return bool(host.disk_full) or budget.frees_enough(
+                freed=weight - group.log.weight_after(index),
+                weight=weight,
+                hurries=self._snapshots.costs.hurries,
+                budget=self._usage.budget,
+                groups=len(host.groups),
+            )
+
+        # In this order, as finding the last proposal reads the log.
+        if is_worth_it(decision.index):
+            index = self._last_proposal(group, decision.index)
+            if index == decision.index or (index > facts.base and is_worth_it(index)):
+                return Decision(decision.step, index, decision.reason)
+        return Decision(Step.KEEP, facts.base, decision.reason)
 
     def _last_proposal(self, group: Group, old: int) -> int:
         """An idle host that is over its budget asks the same in every round, and must not read it again."""
-        asked, found = self._proposals.get(group, (0, 0))
+        asked, found = self._proposals.pop(group, (0, 0))
         if asked != old:
             most = budget.own_entries_max(self._usage.budget, len(self._host.groups))
             found = last_proposal(group, old, most)
+        if found < old:
             self._proposals[group] = old, found
         return found
 

@@ -294,6 +294,7 @@ class Snapshots:
         """Once in each election timeout."""
         self.lacked.look_at_peers()
         self.spare.look_again()
+        self.files.drop_parts()
         self.shorten_replay()
 
     def shrink(self, group: Group, index: Index) -> None:
