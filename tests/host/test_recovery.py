@@ -12,6 +12,7 @@ import pytest
 
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.members import Change, Step, Verb
+from multiraft.engine.snapshots.send import sendable
 from multiraft.errors import (
     GroupExists,
     GroupFailed,
@@ -325,10 +326,10 @@ def test_no_file_of_the_old_generation_is_sent_to_new_members() -> None:
     new = force(host, group)
     assert new.snapshot_file is not None
     assert new.snapshot_file.generation == 0
-    assert new.raft.log.snapshot() is None, "but one was asked for"
+    assert sendable(new) is None
+    host.scheduler.want_snapshot(new, None)
     host.settle()
-    sent = new.raft.log.snapshot()
-    assert new.snapshot_file.snapshot == sent
+    assert sendable(new) is new.snapshot_file
     assert new.snapshot_file.generation == NEW
 
 
