@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from multiraft.engine.groups.members import Step, Verb
+from multiraft.messages import Lane, Removal
 from tests.sim.members import Unheard
 from tests.sim.stage import Stage
 
@@ -53,3 +54,21 @@ def test_a_binding_that_outlasts_its_group_leaves_nothing():
     remove(stage, a, b)
     assert b.scheduler._bindings._under_way
     stage.cluster._look_for_leftovers(stage.world.now + 10)
+
+
+def test_a_blank_member_that_is_told_of_its_removal_stops_introducing_itself():
+    """Such as the founder of a new range that was removed while its host was away."""
+    stage = Stage(change_every_s=1.0, spare_hosts=1)
+    leader, _, _ = stage.cast()
+    spare = stage.hosts[-1]
+    member = stage.make(spare)
+    group = stage.group(spare)
+    spare.scheduler.joining.introduce(group, stage.group(leader))
+    since = stage.world.trace.count
+    stage.until(lambda: stage.world.trace.count > since and stage.said("1:heartbeat_resp", since) > 0)
+    spare.scheduler.receive(leader.hello, Lane.BULK, [(1, group.generation, Removal(member))])
+    stage.run(stage.election_s)
+    assert group.removed is not None
+    since = stage.world.trace.count
+    stage.run(stage.election_s)
+    assert stage.said("1:heartbeat_resp", since) == 0

@@ -171,7 +171,7 @@ class Joining:
         """A tick interval is over."""
         if self._blank and self._host.ticks % self._host.config.election_ticks == 0:
             for new, listing in [*self._blank.items()]:
-                if new.membership.members or new.failed is not None:
+                if new.membership.members or new.failed is not None or new.removed is not None:
                     del self._blank[new]
                 else:
                     self._say_hello(new, listing.membership)
