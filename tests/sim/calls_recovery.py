@@ -48,7 +48,7 @@ class Spare(NodeProcess):
                 lambda left, entry, _: left.state.split_off(entry),
                 lambda left, entry, right: left.state.with_merged(entry, right.state),
             )
-            machine.snapshot_on_demand = drive is not None and self.plan.seed % 3 > 0
+            machine.snapshot_on_demand = drive is not None and self.plan.on_demand
             return machine
 
         return make

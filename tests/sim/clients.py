@@ -131,6 +131,8 @@ class Clients:
         if len(self.pending) < OUTSTANDING_MAX:
             host = random.choice(self.cluster.hosts)
             group_id = random.choice(self.cluster.group_ids)
+            if plan.hot_percent and random.randrange(100) < plan.hot_percent:
+                group_id = self.cluster.group_ids[0]
             for _ in range(random.randrange(plan.burst) + 1):
                 if random.randrange(100) < plan.reads_percent:
                     self.read(host, group_id)

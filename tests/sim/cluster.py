@@ -6,6 +6,7 @@ end, and within a bounded time every group has to work again on every host.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 
 import attrs
@@ -20,6 +21,7 @@ from tests.sim.clients import Clients, Read
 from tests.sim.consistency import EngineCheck
 from tests.sim.faults import Faults
 from tests.sim.host import SimHost
+from tests.sim.idle import comes_to_rest
 from tests.sim.invariants import Configuration, Invariants
 from tests.sim.members import Members
 from tests.sim.merges import Merges
@@ -66,6 +68,8 @@ class Outcome:
     committed: int
     terms: int
     snapshots: int
+    judged: Mapping[str, int]
+    """How often each rule about costs had something to decide."""
 
 
 class Cluster:
@@ -80,6 +84,7 @@ class Cluster:
         self.plan = plan
         self.world = World(plan.seed, sink)
         self.calm = False
+        self.judged: Counter[str] = Counter()
         self.group_ids: list[GroupId] = list(range(1, plan.groups + 1))
         self.invariants = self.invariants_type(self.world)
         self.network = Network(self.world, plan, self.invariants.sent)
@@ -182,6 +187,7 @@ class Cluster:
             history = self.invariants.groups[group]
             assert history.last_state is not None
             self.clients.recorder.check(group, history, history.last_state)
+        yield from comes_to_rest(self, bound)
 
     def _look_for_leftovers(self, deadline: float) -> None:
         self._run(self._leftovers(deadline))
@@ -410,6 +416,7 @@ class Cluster:
             snapshots=sum(
                 host.scheduler.statistics().snapshots_taken for host in self.hosts if host.scheduler
             ),
+            judged=dict(sorted((+self.judged).items())),
         )
 
 

@@ -40,6 +40,7 @@ class Faults:
         self._actions: dict[str, Callable[[], None]] = {
             "crash": lambda: self._stop(power_lost=True),
             "kill": lambda: self._stop(power_lost=False),
+            "outage": self._outage,
             "crash_all": self._crash_all,
             "close": self._close,
             "lose_folder": self._lose_folder,
@@ -89,6 +90,13 @@ class Faults:
         if host is not None:
             host.stop(power_lost=power_lost)
             self._world.after(between(self._random, 0.01, 3.0), host.restart)
+
+    def _outage(self) -> None:
+        """One host stays away while the others write more than their budget."""
+        if all(host.alive for host in self._cluster.hosts):
+            host = self._random.choice(self._cluster.hosts)
+            host.stop(power_lost=self._random.random() < 0.5)
+            self._world.after(between(self._random, 2.0, 5.0), host.restart)
 
     def _close(self) -> None:
         """Some have no time for what is under way; and for some the disk stands still meanwhile."""
@@ -254,7 +262,9 @@ class Faults:
             scheduler.disk_full = None
             scheduler.disk_spent = False
 
-        self._world.after(between(self._random, 0.1, 4.0), repair)
+        lasts_s = between(self._random, 0.1, 4.0)
+        host.costs.full_until = max(host.costs.full_until, self._world.now + lasts_s)
+        self._world.after(lasts_s, repair)
 
     def _transfer(self) -> None:
         """Hand over a leadership, to anybody: the engine asks the core for it just so."""
@@ -309,6 +319,7 @@ class Faults:
         host.restart()
         if host.scheduler is not None:
             for group in host.scheduler.groups.values():
+                host.costs.requested(group.id)
                 group.host.want_snapshot(group, None)
 
     def _stand_everywhere(self, host: SimHost) -> None:
@@ -323,6 +334,7 @@ class Faults:
             group_id = self._random.choice(self._cluster.group_ids)
             group = host.scheduler.groups.get(group_id)
             if group is not None and group.failed is None:
+                host.costs.requested(group.id)
                 group.host.want_snapshot(group, None)
 
 

@@ -40,6 +40,7 @@ from tests.sim.fleet_merges import FleetMerges
 from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
 from tests.sim.fleet_splits import FleetSplits
 from tests.sim.host import SimHost
+from tests.sim.idle import comes_to_rest
 from tests.sim.pieces import small_pieces
 from tests.sim.tight import tight_admission
 from tests.unexpected import nothing_unexpected
@@ -210,6 +211,8 @@ class Fleet(Cluster):
             await self._settle()
             await self._need(NOTHING_ADMITTED, self._nothing_is_admitted)
             await self._need("the consistency check passes", start_cluster_check(self).is_set)
+            for seconds in comes_to_rest(self, SETTLED_S):
+                await self._pass(seconds)
         return self._outcome()
 
     async def _settle(self) -> None:

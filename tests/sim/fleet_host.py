@@ -10,7 +10,7 @@ from multiraft.engine.groups.members import Membership
 from multiraft.engine.groups.meta import GroupMeta, Origin
 from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.scheduler.scheduler import Scheduler
-from multiraft.interfaces import MachineFactory
+from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.types import GroupId
 from tests.sim.host import SimHost
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 class Answering(Chain):
     """Its answers go to other hosts."""
 
+    estimate_size = StateMachine.estimate_size  # with one, the cluster would split and merge it by size
+
     def query(self, request: object) -> object:
         state = cast("State", super().query(request))
         return [state.index, state.count, state.digest]
@@ -32,6 +34,7 @@ class FleetHost(SimHost, NodeProcess):
     """As `SimHost`; its groups are made, joined and left by `multiraft.cluster` alone."""
 
     machine_type = Answering
+    tells_sizes = False
 
     def _factory(self) -> MachineFactory:
         return machines_of(super()._factory(), guarded)

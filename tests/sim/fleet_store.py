@@ -30,6 +30,7 @@ from tests.sim.store_clients import KEYS, PREFIXES, StoreClients
 
 class StoreHost(FleetHost, DatabaseProcess):
     functions = FUNCTIONS
+    tells_sizes = True
     _factory = DatabaseProcess._factory
 
     def __init__(self, fleet, number):
@@ -50,7 +51,12 @@ class StoreHost(FleetHost, DatabaseProcess):
                 fleet.merges._end(machine.group, right.group, State())
             merge(entry, right)
 
+        def measure_whole():
+            read = measure()
+            return lambda: read() + self.plan.unstored_bytes(machine.group)
+
         machine.split, machine.merge = observe_split, observe_merge
+        measure, machine._multiraft_measure = machine._multiraft_measure, measure_whole
         return machine
 
     @asynccontextmanager

@@ -28,8 +28,10 @@ from multiraft.testing.simulator.process import DATA_DIR, Process
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId
 from tests.sim.clock_steps import WallClock
+from tests.sim.costs import HostCosts
 from tests.sim.journal import Journal, LogModel, RecordingStore
 from tests.sim.machines import Chain, Drive, SharedDrive
+from tests.sim.sizes import SizedSnapshots, stored_bytes
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
@@ -54,6 +56,7 @@ class SimHost(Process):
         self.first_address = self.address
         self.config = self.plan.config(self.address)
         self.journal = Journal()
+        self.costs = HostCosts(self)
         self.drive = Drive()
         self.lost: dict[GroupId, LogModel] | None = None
         """Its folder was lost, with these logs: since then it is another host at the same address."""
@@ -75,6 +78,11 @@ class SimHost(Process):
             self.wall_clock = WallClock(self)
 
     # --- the machine's own doings ------------------------------------------------------------
+
+    @property
+    def tells_sizes(self) -> bool:
+        """Whether its state machines say how large they are."""
+        return bool(self.plan.state_sizes) and self.plan.seed % 5 > 0
 
     def now(self) -> float:
         """The host's clock. Within a pass, each look may take a while."""
@@ -103,6 +111,7 @@ class SimHost(Process):
         """Recover from the disk and go to work; or die once more on the way."""
         assert not self.alive
         self.incarnation += 1
+        self.costs.started()
         source = self.world.random(f"{self.name}/settings/{self.incarnation}")
         self.plan = attrs.evolve(self.cluster.plan.redrawn(source), **self.settings)
         self.config = self.plan.config(self.address)
@@ -140,7 +149,10 @@ class SimHost(Process):
 
     def _opened(self, store, identity, settings):
         self._outlive_promise(identity, settings.promise_us)
-        return RecordingStore(store, self.journal, self._appended)
+        return RecordingStore(store, self.journal, self._appended, self.costs)
+
+    def _snapshot_files(self):
+        return SizedSnapshots(self)
 
     def _load(self, scheduler, store):
         self.machines = {}
@@ -150,7 +162,19 @@ class SimHost(Process):
             scheduler._results.piece = 1  # nor do they ever have that many proposals under way
         self.events = scheduler.events.reader(EVENTS_MAX)
         self.journal.begin(store.groups())
+        self._watch_requests(scheduler._snapshots)
         super()._load(scheduler, store)
+
+    def _watch_requests(self, snapshots) -> None:
+        """Calls of `Group.snapshot` come from clients, from backups and from the cluster's directory."""
+        real = snapshots.want
+
+        def want(group, waiter):
+            if waiter is not None:
+                self.costs.requested(group.id)
+            real(group, waiter)
+
+        snapshots.want = want
 
     def _outlive_promise(self, identity: Identity, promise_us: int) -> None:
         """As `open_host` does."""
@@ -168,7 +192,8 @@ class SimHost(Process):
         drive = None if plan.durable == "memory" else self.drive
 
         def make(group: GroupId) -> Chain:
-            padding = self._random.choice((0, 0, 500, 20_000))
+            size = plan.state_bytes(group)
+            padding = stored_bytes(size) if plan.state_sizes else self._random.choice((0, 0, 500, 20_000))
             machine = self.machine_type(
                 group,
                 drive,
@@ -179,8 +204,9 @@ class SimHost(Process):
                 lambda machine, entry, right: self.cluster.splits.divided(self, machine, entry, right),
                 lambda machine, entry, right: self.cluster.merges.united(self, machine, entry, right),
             )
-            machine.snapshot_on_demand = drive is not None and plan.seed % 3 > 0
+            machine.snapshot_on_demand = drive is not None and plan.on_demand
             machine.syncs_any_time = plan.seed % 3 == 2
+            machine.estimate = size if self.tells_sizes else None
             self.machines[group] = machine
             return machine
 
@@ -188,6 +214,7 @@ class SimHost(Process):
 
     def _appended(self, group: GroupId, run: Run) -> None:
         self.cluster.invariants.appended(self, group, run)
+        self.costs.appended(group, run)
 
     def _create_groups(self, scheduler: Scheduler) -> None:
         if self not in self.cluster.founders:
@@ -253,6 +280,7 @@ class SimHost(Process):
             self.files.make_folder(DATA_DIR)
             self.files.sync_folder("/")
             replace_file(self.files, DATA_DIR, NAME, name)
+        self.costs = HostCosts(self)
         self.founded.clear()
         self.departed = MemoryDeparted()
 
@@ -294,6 +322,8 @@ class SimHost(Process):
         assert scheduler is not None
         self._pass_asked = False
         self._in_pass = True
+        if self.plan.free_bytes:
+            scheduler.disk_free_bytes = self.costs.waiting.free_bytes()  # as disk_watch.py does
         try:
             more = scheduler.run_pass()
         except (StorageFailed, OSError) as error:

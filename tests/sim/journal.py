@@ -18,6 +18,7 @@ from multiraft.storage.store import Store
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import GroupId, Index, Term
 from tests.sim import state_rules
+from tests.sim.costs import HostCosts
 
 
 @attrs.define(eq=False)
@@ -161,8 +162,11 @@ def _recovered(log: GroupLog) -> LogModel:
 class RecordingBatch:
     """A `WriteBatch` that also says what it holds."""
 
-    def __init__(self, real: WriteBatch, journal: Journal, on_append: Callable[[GroupId, Run], None]) -> None:
+    def __init__(
+        self, real: WriteBatch, journal: Journal, on_append: Callable[[GroupId, Run], None], costs: HostCosts
+    ) -> None:
         self.real = real
+        self._costs = costs
         self._journal = journal
         self._on_append = on_append
         self._made: dict[GroupId, LogModel] = {}
@@ -210,10 +214,12 @@ class RecordingBatch:
 
     def snapshot(self, group: GroupId, snapshot: Snapshot) -> None:
         self.real.snapshot(group, snapshot)
+        self._costs.installs(group)
         self._do(group, _restart(snapshot))
 
     def compact(self, group: GroupId, snapshot: Snapshot, index: Index, state=None) -> None:
         self.real.compact(group, snapshot, index, state)
+        self._costs.compacts(group, snapshot.index, index, state)
         # The log never takes a base below the one that is durable now.
         self._do(group, _compact(snapshot, max(index, self._journal.durable[group].base)))
 
@@ -226,8 +232,11 @@ class RecordingBatch:
 class RecordingStore:
     """A `LogStore`: the real one, and the journal told of all that goes through."""
 
-    def __init__(self, real: Store, journal: Journal, on_append: Callable[[GroupId, Run], None]) -> None:
+    def __init__(
+        self, real: Store, journal: Journal, on_append: Callable[[GroupId, Run], None], costs: HostCosts
+    ) -> None:
         self.real = real
+        self._costs = costs
         self._journal = journal
         self._on_append = on_append
         self._looks = 0
@@ -238,7 +247,7 @@ class RecordingStore:
         return self.real.groups()
 
     def batch(self) -> RecordingBatch:
-        return RecordingBatch(self.real.batch(), self._journal, self._on_append)
+        return RecordingBatch(self.real.batch(), self._journal, self._on_append, self._costs)
 
     def submit(self, batch: WriteBatch, done: Callable[[], None]) -> None:
         assert isinstance(batch, RecordingBatch)

@@ -136,6 +136,8 @@ class Drive:
 class Chain(StateMachine):
     """One machine of one host's incarnation."""
 
+    estimate: int | None = None
+
     def __init__(
         self,
         group: GroupId,
@@ -193,6 +195,9 @@ class Chain(StateMachine):
             cbor2.dumps([self.fed_to, state.index, state.count, state.digest]),
             *([b"." * self._padding] if self._padding else []),
         ]
+
+    def estimate_size(self) -> int | None:
+        return self.estimate
 
     def canonical_state(self):
         if self._drive is not None:

@@ -11,7 +11,7 @@ import random
 import attrs
 
 from multiraft.config import HostConfig
-from multiraft.types import ReadMode
+from multiraft.types import DIRECTORY, GroupId, ReadMode
 from tests.sim.pieces import LOOKS
 
 FAULTS = (
@@ -41,8 +41,36 @@ HOST_FAULTS = ("clock_steps", "crash_loops", "copies", "resends")
 PLAIN_SEEDS = 100
 """Seeds of the engine simulator without `HOST_FAULTS`: test_mutants.py knows which of them find which bug."""
 
+SIZED_SEEDS = 40
+"""From this seed on, in every simulator, states have sizes, and a third of the seeds have a tiny budget."""
+
 BUDGET_SEEDS = 10_000_000
-"""From this seed on, in every simulator, the log's budget is so small that it acts all the time."""
+"""From this seed on, all have one: the log's budget is so small that it acts all the time."""
+
+DEFAULT_INTERVAL = 10_000
+"""A plan with this `snapshot_interval_entries` leaves the setting alone."""
+
+TINY_BUDGETS = (16 << 10, 32 << 10, 96 << 10)
+STORED_BYTES_MAX = 20_000
+"""Of a state. Too much for a log record or a message, where the engine would count the real bytes."""
+STATE_SIZES = (0, 300, 5_000, 20_000, 300_000, 30 << 20, 1 << 30, 8 << 30)
+
+OUTAGES = {
+    "tiny_budget": 96 << 10,
+    "groups": 3,
+    "hot_percent": 94,
+    "fault_s": 12.0,
+    "operation_every_s": 0.02,
+    "burst": 1,
+    "reads_percent": 10,
+    "payload_bytes": 1500,
+    "tick_interval_s": 0.05,
+    "election_ticks": 5,
+    "restless": False,
+    "lossy": False,
+}
+"""Changes to a plan: one busy group uses up the budget, while a host misses a few entries of the quiet ones.
+In other plans, hosts mostly return too soon for that, or miss too much of every group."""
 
 TICKS = (0.02, 0.05, 0.2)
 SPLIT_EVERY_S = (0.0, 0.0, 0.3, 1.0, 3.0)
@@ -110,6 +138,16 @@ class Plan:
     """Between groups that are asked to take in others; 0: none is."""
     restless: bool = False
     """Each start of a host has settings of its own."""
+    tiny_budget: int = 0
+    """Replaces `total_bytes`, and leaves the snapshot intervals at their defaults; 0: none."""
+    state_sizes: tuple[int, ...] = ()
+    """Groups take these in turn (sizes.py). Empty: states are as small as they really are."""
+    free_bytes: int = 0
+    """Of a disk, for the files of transfers; 0: no limit."""
+    max_snapshots: int = 0
+    """Sent, and received, at a time; 0: the defaults."""
+    hot_percent: int = 0
+    """Of the calls, so many go to the first group, whose writes then age the entries of the others."""
 
     @property
     def election_s(self) -> float:
@@ -120,9 +158,32 @@ class Plan:
     @property
     def log_sizes(self) -> tuple[int, int, int]:
         """Bytes of a segment, of the cache and of the whole log."""
-        if self.seed >= BUDGET_SEEDS:
-            return 4096, self.cache_bytes, (16 << 10, 32 << 10, 96 << 10)[self.seed % 3]
+        if self.tiny_budget:
+            return 4096, self.cache_bytes, self.tiny_budget
         return self.segment_bytes, self.cache_bytes, max(self.total_bytes, 4 * self.segment_bytes)
+
+    @property
+    def sets_interval(self) -> bool:
+        """The budget gives way to what a program has set, so a tiny one would never act."""
+        return not self.tiny_budget and self.snapshot_interval_entries != DEFAULT_INTERVAL
+
+    @property
+    def sets_tail(self) -> bool:
+        return not self.tiny_budget or self.seed % 4 == 0
+
+    @property
+    def on_demand(self) -> bool:
+        """Whether durable machines have `snapshot_on_demand`."""
+        return self.seed % 3 > 0
+
+    def state_bytes(self, group: GroupId) -> int:
+        """The size of a group's state, beyond the few bytes that the invariants compare."""
+        if not self.state_sizes or group == DIRECTORY:
+            return 0
+        return self.state_sizes[group % len(self.state_sizes)]
+
+    def unstored_bytes(self, group: GroupId) -> int:
+        return max(0, self.state_bytes(group) - STORED_BYTES_MAX)
 
     def redrawn(self, source: random.Random) -> Plan:
         """The plan that a start of a host goes by: the same, or with other settings."""
@@ -152,11 +213,13 @@ class Plan:
         )
 
     def config(self, address: str) -> HostConfig:
-        limits = {"snapshot_keep_entries": self.snapshot_keep_entries}
-        if self.seed < BUDGET_SEEDS:  # the budget gives way to what a program has set
+        limits = {}
+        if self.max_snapshots:
+            limits["max_snapshots_sent"] = limits["max_snapshots_received"] = self.max_snapshots
+        if self.sets_tail:
+            limits["snapshot_keep_entries"] = self.snapshot_keep_entries
+        if self.sets_interval:
             limits["snapshot_interval_entries"] = self.snapshot_interval_entries
-        elif self.seed % 4:
-            limits = {}
         return HostConfig(
             data_dir="/data",
             listen=address,
@@ -202,6 +265,47 @@ def draw_plan_with_lost_disk(seed: int) -> Plan:
 
 def draw_plan(seed: int) -> Plan:
     """The plan of `seed`; another revision of this function may draw another one."""
+    plan = draw_plain_plan(seed)
+    if seed < SIZED_SEEDS:
+        return plan
+    source = random.Random(f"{seed}/costs")
+    sizes = tuple(source.choices(STATE_SIZES, k=source.choice((1, 3, 7))))
+    plan = attrs.evolve(
+        plan,
+        state_sizes=sizes,
+        free_bytes=source.choice((0, _room_for_few(sizes))),
+        max_snapshots=source.choice((0, 1)),
+        groups=source.choice((plan.groups, plan.groups, 9)),
+    )
+    if seed < BUDGET_SEEDS and source.random() > 1 / 3:
+        return plan
+    plan = attrs.evolve(plan, tiny_budget=source.choice(TINY_BUDGETS), hot_percent=source.choice((0, 70)))
+    if plan.on_demand and not plan.sets_tail and source.random() < 0.6:
+        return _with_outages(plan, source)
+    return plan
+
+
+def _with_outages(plan: Plan, source: random.Random) -> Plan:
+    small, large = STATE_SIZES[:5], STATE_SIZES[4:]
+    sizes = source.choice(large), source.choice(small), source.choice(large)  # group 1 is the busy one
+    return attrs.evolve(
+        plan,
+        **OUTAGES,
+        state_sizes=sizes,
+        free_bytes=_room_for_few(sizes) if plan.free_bytes else 0,
+        durable=source.choice(("lazy", "batch")),
+        faults=(*plan.faults[:2], "outage", "outage", "transfer"),
+        jitter_s=min(plan.jitter_s, 0.01),
+    )
+
+
+def _room_for_few(sizes: tuple[int, ...]) -> int:
+    """For three of the largest files; or for one, its restored state, and what others hold meanwhile."""
+    return 7 * max(sizes) // 2 if max(sizes) > STORED_BYTES_MAX else 0
+
+
+def draw_plain_plan(seed: int) -> Plan:
+    """That of `seed`, without sizes and without a tiny budget."""
     source = random.Random(f"{seed}/plan")
     pick = source.choice
     check_quorum = source.random() < 0.8

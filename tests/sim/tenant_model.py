@@ -13,6 +13,7 @@ from multiraft.interfaces import StateMachine
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import KeyRange
 from tests.sim.machines import State
+from tests.sim.sizes import stored_bytes
 
 KEYS = (b"a", b"b", b"c", b"d")
 
@@ -43,12 +44,16 @@ class Lists(StateMachine):
         return {key: [*self.lists[key]] for key in keys if bounds is None or key in KeyRange(*bounds)}
 
     def snapshot(self):
+        return self._padded(self.query(None))
+
+    def canonical_state(self):
         return [cbor2.dumps(self.query(None))]
 
-    canonical_state = snapshot
+    def _padded(self, state):
+        return [cbor2.dumps([state, bytes(stored_bytes(self._host.plan.state_bytes(self._group)))])]
 
     def restore(self, chunks):
-        self.lists = cbor2.loads(b"".join(chunks))
+        self.lists, _ = cbor2.loads(b"".join(chunks))
 
     def check_split(self, _):
         pass
@@ -92,10 +97,10 @@ class ListsWithReceipts(Lists):
         return self.receipts.get(receipt_id, [None, None])[1]
 
     def snapshot(self):
-        return [cbor2.dumps([self.query(None), self.receipts])]
+        return self._padded([self.query(None), self.receipts])
 
     def restore(self, chunks):
-        self.lists, self.receipts = cbor2.loads(b"".join(chunks))
+        (self.lists, self.receipts), _ = cbor2.loads(b"".join(chunks))
 
     def split(self, entry, right):
         super().split(entry, right)

@@ -12,12 +12,12 @@ from multiraft.testing.simulator.world import Violation
 from tests.sim.address_mutants import FOCUS
 from tests.sim.call_mutants import STALE_READS
 from tests.sim.cluster import Outcome, SimulationFailed, simulate
+from tests.sim.cost_mutants import CASES
 from tests.sim.invariants import Invariants
 from tests.sim.merge_mutants import SHOWN_BY
 from tests.sim.mutants import MUTANTS, replaced
-from tests.sim.plan import draw_plan
+from tests.sim.plan import SIZED_SEEDS, draw_plain_plan
 from tests.sim.rest_mutants import BY_SEEDS
-from tests.sim.test_simulation import SEEDS
 
 SEEDS_MAX = 100
 
@@ -77,6 +77,17 @@ CAUGHT_BY = {
     "follower_truncates_what_matches": 10,
     "capture_goes_to_the_worker": 2,
     "any_member_confirms_its_own_read": 4,
+    "nothing_is_kept_for_absent_members": 1,
+    "only_leaders_keep_what_others_lack": 2,
+    "large_states_are_written_for_little_log": 1,
+    "every_entry_is_worth_a_snapshot": 1,
+    "all_transfers_start_at_once": 1,
+    "transfers_take_all_free_space": 1,
+    "files_stay_after_their_transfer": 1,
+    "files_stay_after_a_crash": 13,
+    "received_files_go_before_the_sync": 1,
+    "leaders_never_rest": 1,
+    "idle_hosts_go_on_reading_their_logs": 19,
 }
 """A seed that caught it soon, to be tried first. Nothing hangs on it: when the code has changed, and what its
 seeds mean, the others are tried as well. The next run here begins with the one that is found then."""
@@ -94,7 +105,7 @@ def first_seed(config: pytest.Config, name: str, shows: Callable[[int], bool]) -
 
 
 def run(name: str, seed: int) -> Outcome:
-    return simulate(seed, plan=attrs.evolve(draw_plan(seed), **FOCUS.get(name, {})))
+    return simulate(seed, plan=attrs.evolve(draw_plain_plan(seed), **FOCUS.get(name, {})))
 
 
 def breaks_a_rule(name: str, seed: int) -> bool:
@@ -105,7 +116,7 @@ def breaks_a_rule(name: str, seed: int) -> bool:
     except SimulationFailed as failure:
         if not isinstance(failure.error, Violation):
             raise
-        return True
+        return name not in CASES or CASES[name][1] in str(failure.error)
     return False
 
 
@@ -120,7 +131,7 @@ def test_a_planted_bug_is_caught(name: str, pytestconfig: pytest.Config) -> None
 
     caught = first_seed(pytestconfig, name, breaks)
     assert caught is not None
-    if name in FOCUS or caught >= SEEDS:  # else test_simulation.py runs it
+    if name in FOCUS or caught >= SIZED_SEEDS:  # else test_simulation.py runs it
         run(name, caught)
 
 

@@ -42,6 +42,9 @@ def test_no_rule_is_broken_by_full_disks() -> None:
 def test_no_rule_is_broken_by_a_tiny_budget() -> None:
     outcomes = [simulate(seed) for seed in range(BUDGET_SEEDS, BUDGET_SEEDS + 24)]
     assert sum(each.snapshots for each in outcomes) > 100
+    assert (
+        min(sum(rule in each.judged for each in outcomes) for rule in ("snapshot written", "file waits")) >= 4
+    )
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from multiraft.errors import SnapshotInvalid, StorageFailed
+from multiraft.errors import StorageFailed
 from multiraft.statistics import Histogram
 from multiraft.storage.files import storage_error
 from multiraft.storage.memory import MemoryFiles
@@ -49,8 +49,10 @@ def run_into_death(files: MemoryFiles, job: Callable[[], object], operations: in
     files.fault = dies_after(operations)
     try:
         job()
-    except (OSError, StorageFailed, SnapshotInvalid):
-        pass  # expected: nobody is left to be told
+    except AssertionError:
+        raise
+    except Exception:
+        pass  # whatever a job may hand to its host: nobody is left to be told
     finally:
         files.fault = None
 

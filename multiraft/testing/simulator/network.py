@@ -66,6 +66,8 @@ class LinkState:
     """A host was there when it was dialed last."""
     telling: bool = False
     """The source has not heard yet that it went down."""
+    arrived_at: float = 0.0
+    """When the last frame did."""
 
     @property
     def target(self) -> Process | None:
@@ -281,6 +283,7 @@ class Network:
         if target.paused:
             target.when_running(lambda: self._arrive(link, body))
             return
+        link.arrived_at = self._world.now
         self._world.log(link.name, f"recv {crc32(body):08x}")
         target.scheduler.receive(link.source.hello, link.lane, decode(body))
 

@@ -202,7 +202,7 @@ class Process(ABC):
             syncs=self._writer.took,
             random=random,
             store=self._store,
-            snapshots=SnapshotFiles(self.files, DATA_DIR),
+            snapshots=self._snapshot_files(),
             transport=_Transport(self),
             apply_executor=self._executors[0],
             snapshot_executor=self._executors[1],
@@ -272,6 +272,9 @@ class Process(ABC):
     def _log_sizes(self) -> tuple[int, int, int]:
         """Bytes of a segment, of the cache and of the whole log."""
         return 1 << 16, 1 << 20, 64 << 20
+
+    def _snapshot_files(self) -> SnapshotFiles:
+        return SnapshotFiles(self.files, DATA_DIR)
 
     def _opened(self, store: LogStore, _identity: Identity, _settings: HostSettings) -> LogStore:
         return store
