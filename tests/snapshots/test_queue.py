@@ -1,11 +1,14 @@
 """A host sends its snapshots a few at a time, the urgent ones first, and no file outlasts its use."""
 
+from contextlib import contextmanager
+from functools import partial
 from itertools import count
 from pathlib import Path
 
 import attrs
 import pytest
 
+from multiraft.engine.groups.guard import Call
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.snapshots.lines import Lines, Size, Urgency
 from multiraft.engine.snapshots.send import STATE
@@ -13,7 +16,7 @@ from multiraft.errors import StorageFull
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Hello
 from multiraft.protocols import RESTORED_PROTOCOL, STATES_PROTOCOL
-from tests.scheduler.bench_host import Answer
+from tests.scheduler.bench_host import Answer, HeldExecutor
 from tests.snapshots.hosts import BUSY, Blocking, Durable, Hosts, InMemory, Unmeasured
 
 pytestmark = pytest.mark.slow
@@ -207,6 +210,87 @@ def test_groups_that_are_refused_hold_up_no_other():
     del away.snapshot_sink
     hosts.copied(away)
     assert_no_files(hosts)
+
+
+def test_a_receiver_without_room_causes_ever_fewer_files():
+    hosts, away = left_behind(Durable, 8, LARGE)
+
+    def refuse(*_):
+        raise StorageFull("it does not fit")
+
+    away.snapshot_sink = refuse
+    away.start()
+    hosts.tick(300)
+    before = hosts.sites[0].statistics().snapshots_taken
+    hosts.tick(320)
+    assert hosts.sites[0].statistics().snapshots_taken - before <= 8
+    del away.snapshot_sink
+    hosts.until(lambda: hosts.is_current(away), ticks=30)
+
+
+@contextmanager
+def stuck(site, groups):
+    """Each of these machines is in a call that takes long, on a thread of the pool."""
+    thread, calls = HeldExecutor(), [Call(group, "query") for group in groups]
+    for call in calls:
+        site.pool.submit([site.groups[call.group].machine], lambda: None, lambda *_: None, thread)
+        site.guard.running[call] = None
+    yield
+    for call in calls:
+        del site.guard.running[call]
+    thread.run()
+
+
+@pytest.mark.parametrize("side", [0, 2])
+def test_machines_in_long_calls_hold_up_no_other(side):
+    hosts, away = left_behind(Blocking, 16, LARGE, machine_threads=16)
+    away.start()
+    with stuck(hosts.sites[side], range(1, 11)):
+        hosts.until(lambda: {*away.restored} == {*range(11, 17), BUSY}, ticks=400)
+        hosts.tick(200)
+        assert len(away.snapshot_files()) == (10 if side else 0)
+    hosts.copied(away)
+    assert_no_files(hosts)
+
+
+@pytest.mark.parametrize("groups", [1, 8])
+@pytest.mark.parametrize(("ticks", "resumes"), [(300, True), (3200, False)])
+def test_a_transfer_resumes_after_an_outage_but_its_file_does_not_wait_for_ever(groups, ticks, resumes):
+    hosts, away = left_behind(Durable, groups, 4 * LARGE)
+    leader, offsets = hosts.sites[0], []
+    links = [(leader.address, away.address), (away.address, leader.address)]
+
+    def breaking(hello, offer):
+        sink = away.host.scheduler.snapshot_sink(hello, offer)
+        offsets.append((offer.group, sink.offset))
+        if offsets.count((1, 0)) == 1 and offsets[-1] == (1, 0):
+            after(4, lambda: [hosts.network.cut(*link) for link in links])
+        return sink
+
+    def after(chunks, call):
+        hosts.pump.schedule(0.0, partial(after, chunks - 1, call) if chunks else call)
+
+    away.snapshot_sink = breaking
+    away.start()
+    hosts.until(lambda: (1, 0) in offsets)
+    hosts.write([1])  # so that a new file would be another
+    hosts.tick(ticks)
+    assert len(leader.files_of(1)) == resumes
+    for link in links:
+        hosts.network.heal(*link)
+    hosts.copied(away)
+    assert offsets.count((1, 0)) == 2 - resumes
+    assert_no_files(hosts)
+
+
+def test_files_that_turn_out_small_take_no_more_slots_than_there_are():
+    hosts, away = left_behind(Unmeasured, 80, 1000)
+    away.start()
+    away.is_slow = True
+    hosts.tick(60)
+    assert hosts.sites[0].most_files <= 9 * 3
+    away.is_slow = False
+    hosts.copied(away)
 
 
 def test_a_receiver_that_installs_slowly_collects_few_files():

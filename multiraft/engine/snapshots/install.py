@@ -79,12 +79,14 @@ class Installer:
         """
         group, snapshots = self._offered(peer, offer), self._snapshots
         pinned = [(each, file) for each, files in snapshots.files.pinned.items() for file in files]
-        unsynced = (file for each, file in snapshots.spare.unsynced.items() if not snapshots.is_held(each))
+        unsynced = (pair for pair in snapshots.spare.unsynced.items() if not snapshots.is_held(pair[0]))
+        if snapshots.is_stuck(group) and group in snapshots.files.pinned:
+            raise SnapshotUnavailable(f"group {group.id} has not installed its last snapshot yet")
         is_small = offer.file_bytes <= SMALL_BYTES
         alike = (
             file
-            for file in chain((file for _, file in pinned), unsynced)
-            if (file.file_bytes <= SMALL_BYTES) == is_small
+            for each, file in chain(pinned, unsynced)
+            if (file.file_bytes <= SMALL_BYTES) == is_small and not snapshots.is_stuck(each)
         )
         most = WAITING_TIMES * self._host.config.max_snapshots_received * (SMALL_TIMES if is_small else 1)
         if len([*islice(alike, most)]) == most:

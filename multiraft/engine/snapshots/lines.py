@@ -33,6 +33,8 @@ class Size(Enum):
     SMALL = auto()
     LARGE = auto()
     """Or not known."""
+    STUCK = auto()
+    """Of any size. Its capture waits behind a slow call, so it has left its slot to the next in line."""
 
 
 class Urgency(IntEnum):
@@ -67,7 +69,8 @@ class Lines(Generic[T]):
     def __init__(self, max_snapshots_sent: int) -> None:
         # One more than the transport sends, so that a file is written or installed while others travel.
         large = max_snapshots_sent + 1
-        self._slots = {Size.LOGGED: LOGGED_SLOTS, Size.SMALL: SMALL_TIMES * large, Size.LARGE: large}
+        small = SMALL_TIMES * large
+        self._slots = {Size.LOGGED: LOGGED_SLOTS, Size.SMALL: small, Size.LARGE: large, Size.STUCK: small}
         self._lines: dict[tuple[str, Size], _Line[T]] = {}
         """The line that has had its turn longest ago comes first."""
         self._places: dict[T, tuple[str, Size]] = {}
@@ -93,6 +96,22 @@ class Lines(Generic[T]):
 
     def has_waiting(self, slot: Slot) -> bool:
         return (slot.address, slot.size) in self._lines
+
+    def holds_up_other_peers(self, slot: Slot) -> bool:
+        """Whether one waits with a slot of its own to spare, and so for the host's slots or its disk."""
+        return any(
+            address != slot.address and self._taken[Slot(address, size)] < self._slots[size]
+            for address, size in self._lines
+        )
+
+    def exchange(self, slot: Slot, size: Size) -> Slot:
+        """Returns a slot of that size in place of this one, if one is free."""
+        other = attrs.evolve(slot, size=size, is_extra=False)
+        if size is slot.size or not self._is_free(other, self._slots[size]):
+            return slot
+        self.free(slot)
+        self.take(other)
+        return other
 
     def take(self, slot: Slot, count: int = 1) -> None:
         self._taken[slot] += count

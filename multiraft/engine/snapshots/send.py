@@ -7,7 +7,7 @@ who wait. A file takes a stream of its own, beside the lanes. A state that is in
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from functools import partial
@@ -43,6 +43,10 @@ ANSWER_TIMEOUTS: Final = 10
 PATIENCE_TIMES: Final = 10
 """A transfer that gets nowhere gives way to others after an election timeout and this multiple of the time
 that its file took to write, as that has to be written again. The pause after a failed write is as long."""
+REFUSALS_MAX: Final = 15
+"""Its patience is once as much again for each transfer that has given way in a row, up to so many."""
+OUTAGE_TIMEOUTS: Final = 300
+"""Election timeouts for which a file that is partly sent waits for its link, so that it can resume."""
 
 
 class Phase(Enum):
@@ -106,6 +110,8 @@ class SnapshotSender:
         """Those that have a slot."""
         self.waiting: OrderedDict[_Transfer, None] = OrderedDict()
         """The others, in the order in which ticks look at them."""
+        self._refusals: Counter[Slot] = Counter()
+        """The transfers that have got nowhere since the last that arrived, as with a full receiver."""
         self._may_start = False
         """Something has happened since the lines last stood still."""
         self.is_due = False
@@ -125,6 +131,8 @@ class SnapshotSender:
                 transfer.phase = Phase.PREPARING
         else:
             if transfer is not None:
+                if transfer.phase is Phase.FAILED and transfer.slot is not None:
+                    self._refusals[transfer.slot] += 1
                 self._end(transfer)
             transfer = _Transfer(group, message.to, peer, message.term)
             self._transfers.setdefault(group, {})[message.to] = transfer
@@ -135,7 +143,8 @@ class SnapshotSender:
 
     def _keeps_its_place(self, transfer: _Transfer) -> bool:
         if transfer.phase is Phase.FAILED and transfer.slot is not None:
-            is_patient = self._host.ticks <= transfer.moved_at + transfer.patience
+            patience = transfer.patience * (1 + min(self._refusals[transfer.slot], REFUSALS_MAX))
+            is_patient = self._host.ticks <= transfer.moved_at + patience
             return is_patient or not self._lines.has_waiting(transfer.slot)
         return transfer.phase is not Phase.SENT
 
@@ -219,8 +228,10 @@ class SnapshotSender:
         if not group.machine.snapshot_on_demand or group.snapshot_file is not None:
             return True
         others = {each.group for each in self._active if each.group.machine.snapshot_on_demand}
-        if not others or group in others or not (free or self._host.disk_full):
+        if all(map(self._snapshots.is_stuck, others)) or group in others:
             return True
+        if not (free or self._host.disk_full):
+            return True  # it is not known
         sizes = map(self._snapshots.sizes.of, [group, *others])
         return not overtakes and sum(UNKNOWN_BYTES if each is None else each for each in sizes) <= free // 2
 
@@ -248,6 +259,13 @@ class SnapshotSender:
                 assert transfer.slot is not None
                 if self._lines.has_waiting(transfer.slot):
                     self._give_way(transfer)
+        elif snapshots.is_stuck(group) and not snapshots.is_writing(group):
+            self._change_slot(transfer, Size.STUCK)
+
+    def _change_slot(self, transfer: _Transfer, size: Size) -> None:
+        assert transfer.slot is not None
+        before, transfer.slot = transfer.slot, self._lines.exchange(transfer.slot, size)
+        self._may_start |= transfer.slot is not before
 
     def _give_way(self, transfer: _Transfer) -> None:
         """Back to the end of the line, where a tick puts it."""
@@ -260,7 +278,6 @@ class SnapshotSender:
     def _dispatch(self, transfer: _Transfer, file: SnapshotFile) -> None:
         group, peer, progress = transfer.group, transfer.peer, _progress(transfer)
         assert progress is not None
-        assert transfer.slot is not None
         progress.become_snapshot(file.snapshot.index)
         offer = transfer.offer = SnapshotOffer(
             group=group.id,
@@ -280,11 +297,7 @@ class SnapshotSender:
             else:
                 transfer.again_at = self._host.ticks + 1
             return
-        size = Size.SMALL if file.file_bytes <= SMALL_BYTES else Size.LARGE
-        if size is not transfer.slot.size:
-            self._lines.free(transfer.slot)
-            transfer.slot, self._may_start = attrs.evolve(transfer.slot, size=size), True
-            self._lines.take(transfer.slot)
+        self._change_slot(transfer, Size.SMALL if file.file_bytes <= SMALL_BYTES else Size.LARGE)
         transfer.phase, transfer.sent = Phase.SENDING, 0
         had = transfer.resumed
         faults: list[Exception] = []
@@ -326,6 +339,8 @@ class SnapshotSender:
             return  # a newer one has replaced it. A retry would replace that one, and so on forever
         transfer.phase, transfer.since = Phase.SENT if error is None else Phase.FAILED, now
         self.is_due = True
+        if error is None and transfer.slot is not None:
+            self._refusals.pop(transfer.slot, None)
         if transfer.resumed > had:
             transfer.moved_at = now
         self._report(transfer, ok=error is None)
@@ -338,10 +353,24 @@ class SnapshotSender:
     def _is_over(self, transfer: _Transfer) -> bool:
         """Whether the member has answered since the transfer ended, or is not waited for any longer."""
         progress, timeout = _progress(transfer), ANSWER_TIMEOUTS * self._host.config.election_ticks
-        if progress is None or self._host.ticks > transfer.since + timeout:
+        if self._waits_for_link(transfer):
+            transfer.moved_at = self._host.ticks  # neither the timeout nor its patience runs meanwhile
+        if progress is None or self._host.ticks > max(transfer.since, transfer.moved_at) + timeout:
             return True
         # In the state SNAPSHOT, raft's next request is on its way here.
         return progress.held_answer is not None or progress.state not in (PROBE, SNAPSHOT)
+
+    def _waits_for_link(self, transfer: _Transfer) -> bool:
+        """The member has a part of this very file. With a newer one, the transfer would begin again."""
+        host, slot = self._host, transfer.slot
+        assert slot is not None
+        return (
+            transfer.phase is Phase.FAILED
+            and max(transfer.sent, transfer.resumed) > SMALL_BYTES
+            and not transfer.peer.is_heard
+            and host.ticks <= transfer.since + OUTAGE_TIMEOUTS * host.config.election_ticks
+            and not (host.disk_full or self._lines.holds_up_other_peers(slot))
+        )
 
     def _free(self, transfer: _Transfer) -> None:
         if transfer.slot is not None:

@@ -271,6 +271,10 @@ class Snapshots:
         """Whether a split or a merge keeps it from being captured now."""
         return self._splits.holds(group)
 
+    def is_stuck(self, group: Group) -> bool:
+        """Whether its machine is in a slow call that holds up no other machine."""
+        return "slow" in group.warnings and id(group.machine) in self._host.pool.queues
+
     def is_busy(self, group: Group) -> bool:
         """Whether the budget must leave it alone for now.
 
@@ -563,12 +567,12 @@ class Snapshots:
     def _has_room(self) -> bool:
         """A group that waits for its capture behind a slow call in the pool does not count. Nor do the
         budget's snapshots, which have a bound of their own."""
-        busy, tick_s = self._host.pool.queues, self._host.config.tick_interval_s
+        tick_s = self._host.config.tick_interval_s
         began = [
             each.since * tick_s
             for group, each in self._active.items()
             if each.purpose is not Purpose.BUDGET
-            and (each.phase is Phase.WRITING or not ("slow" in group.warnings and id(group.machine) in busy))
+            and (each.phase is Phase.WRITING or not self.is_stuck(group))
         ]
         return has_room(began, self._host.ticks * tick_s, WRITES_MAX, SLOW_WRITES_MAX)
 
