@@ -68,6 +68,16 @@ class MemoryDeparted(set[tuple[GroupId, MemberId]]):
         self.merged[group] = merged
 
 
+class UpgradeNote:
+    """Remembers over restarts that all hosts have been upgraded. This one has no folder, and does not."""
+
+    is_written = False
+    """At the host's start."""
+
+    def write(self) -> None:
+        """In a worker."""
+
+
 class PassRunner(Protocol):
     """Whoever calls `Scheduler.run_pass`: the task in `host/runner.py`."""
 
@@ -133,6 +143,7 @@ class Environment:
     tracer: Tracer | None = None
     """None: no proposal is traced."""
     departed: Departed = attrs.field(factory=MemoryDeparted)
+    upgrade_note: UpgradeNote = attrs.field(factory=UpgradeNote)
     pacer: Pacer = attrs.field(factory=Pacer)
     heap: Heap = attrs.field(factory=Heap)
     runner: PassRunner

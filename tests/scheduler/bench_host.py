@@ -15,6 +15,7 @@ from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.groups.proposals import QueuedChange
 from multiraft.engine.host.recovery import Recovery
 from multiraft.engine.host.registry import Registry
+from multiraft.engine.host.upgrade_note import UpgradeFile
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import MultiraftError
 from multiraft.interfaces import MachineFactory, SnapshotOffer
@@ -182,6 +183,7 @@ class BenchHost:
             pool_executor=self.apply_executor if self.config.machine_threads > 1 else None,
             machines=(lambda _: Journal()) if machines is None else machines,
             hello=self.hello,
+            upgrade_note=UpgradeFile(self.files, "/data"),
             runner=self,
         )
         self.scheduler = Scheduler(self.config, environment)

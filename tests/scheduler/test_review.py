@@ -87,11 +87,12 @@ def test_snapshots_of_a_removed_group_do_not_come_back_with_its_id() -> None:
     host.scheduler.want_snapshot(group, Answer())
     host.settle()
     host.registry.remove_group(7, Answer())
-    while 7 in host.store.groups():
-        host.passes()
-        host.writer.sync()  # the removal is on disk; the power fails before the files are deleted
     with pytest.raises(GroupExists):
         host.start_creating(Answer(), 7)
+    batch = host.store.batch()  # as in 0.6: the removal is on disk, and the files are not deleted yet
+    batch.remove(7)
+    host.scheduler.submit(batch, lambda: None)
+    host.writer.sync()
     host = BenchHost(host.power_cut())
     assert not host.scheduler.groups
     host.start_creating(Answer(), 7)

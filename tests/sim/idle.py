@@ -54,7 +54,8 @@ def _watched(cluster, work):
         begin = host.files.begin
 
         def counted(operation, path):
-            if operation != "exists":  # the invariants ask that
+            # The invariants ask whether files exist. A host without its folder may campaign in vain.
+            if operation != "exists" and host.lost is None:
                 work[f"{host.name}: {operation} {path}"] += 1
             begin(operation, path)
 
@@ -89,8 +90,13 @@ def _groups_of(item):
 
 
 def _waits_for_operator(cluster, group_id):
-    """A replica has missed its own removal, or looks for a member at an address that has lost its host."""
+    """A replica has missed its own removal, or looks for a member at an address that has lost its host.
+
+    Or heartbeats are set so rare that one late ack ends a session, and groups attach again and again.
+    """
     histories = cluster.invariants.groups
+    if any(2 * host.config.heartbeat_ticks > host.config.election_ticks for host in cluster.hosts):
+        return True
     if group_id not in histories:
         return False
     lost = {

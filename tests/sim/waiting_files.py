@@ -11,6 +11,8 @@ from multiraft.testing.simulator.world import Violation
 SMALL_BYTES = 256 << 10
 SMALL_TIMES = 8
 """docs/liveness.md: so many times more files of up to that size may wait."""
+UNSYNCED_BYTES, FILE_BYTES_MIN = 64 << 20, 32 << 10
+"""docs/liveness.md: installed files may wait beside those, each counted as at least so large."""
 DELETED_LATE = 2
 """Files that have served, and that a worker has yet to delete."""
 
@@ -47,7 +49,9 @@ class WaitingFiles:
         else:
             most = 2 * (config.max_snapshots_sent + 2)
             room = host.plan.free_bytes // 2 + max((each.file_bytes for each in files), default=0)
-        kinds = Counter(each.file_bytes <= SMALL_BYTES for each in files)
+        weight = sum(max(each.file_bytes, FILE_BYTES_MIN) for each in files)
+        is_wave = new.received and weight <= UNSYNCED_BYTES
+        kinds = Counter(each.file_bytes <= SMALL_BYTES for each in files if not is_wave)
         size = sum(each.file_bytes for each in files)
         host.cluster.judged["file waits"] += 1
         is_room_known = host.plan.free_bytes and (new.received or host.tells_sizes)

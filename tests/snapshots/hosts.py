@@ -126,14 +126,14 @@ class Site:
 class Hosts:
     """Three hosts. The first leads all groups, until told otherwise."""
 
-    def __init__(self, kind, sizes, **settings):
+    def __init__(self, kind, sizes, *, first_protocol=None, **settings):
         self.kind, self.sizes, self.settings = kind, {**sizes, BUSY: 0}, settings
         self.pump, self.written = Pump(), Counter()
         self.network = MemoryNetwork(self.pump.schedule)
         self.sites = [Site(self, number) for number in (1, 2, 3)]
         members = predefined([Member(each.number, each.address) for each in self.sites])
         for site in self.sites:
-            site.start()
+            site.start(first_protocol if site is self.sites[0] else None)
             site.host.registry.create_groups(
                 dict.fromkeys(self.sizes, (members, GroupMeta(site.number))), Answer()
             )

@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager
 from functools import partial
-from itertools import count
+from itertools import count, cycle, islice
 from pathlib import Path
 
 import attrs
@@ -10,6 +10,8 @@ import pytest
 
 from multiraft.engine.groups.guard import Call
 from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.peers.upgraded import ASK
+from multiraft.engine.snapshots import spare
 from multiraft.engine.snapshots.lines import Lines, Size, Urgency
 from multiraft.engine.snapshots.send import STATE
 from multiraft.errors import StorageFull
@@ -22,11 +24,13 @@ from tests.snapshots.hosts import BUSY, Blocking, Durable, Hosts, InMemory, Unme
 pytestmark = pytest.mark.slow
 
 LARGE = 300_000
+OLDER = RESTORED_PROTOCOL - 1
 
 
-def left_behind(kind, groups, size, *, new_leader=False, **settings):
+def left_behind(kind, groups, size, *, new_leader=False, away_after=0, **settings):
     """The last host needs a snapshot of each group. With a `new_leader`, they end with its empty entry."""
     hosts = Hosts(kind, dict.fromkeys(range(1, groups + 1), size), snapshot_keep_entries=0, **settings)
+    hosts.tick(away_after)
     hosts.sites[2].cut_power()
     hosts.write(hosts.sizes, 2)
     for site in hosts.running():
@@ -60,8 +64,9 @@ def assert_whole_after_a_power_cut(hosts, site):
 
 @pytest.mark.parametrize("kind", [Durable, Unmeasured, Blocking])
 @pytest.mark.parametrize("new_leader", [False, True])
-def test_few_files_exist_at_a_time_and_none_stays(kind, new_leader):
-    hosts, away = left_behind(kind, 20, LARGE, new_leader=new_leader)
+def test_few_files_exist_at_a_time_and_none_stays(kind, new_leader, monkeypatch):
+    monkeypatch.setattr(spare, "WAVE_BYTES", 2 * LARGE)
+    hosts, away = left_behind(kind, 20, LARGE, new_leader=new_leader, away_after=20)
     away.start()
     assert sorted(hosts.copied(away)) == [*range(1, 21)]
     assert_no_files(hosts)
@@ -75,9 +80,12 @@ def test_few_files_exist_at_a_time_and_none_stays(kind, new_leader):
 @pytest.mark.parametrize("new_leader", [False, True])
 @pytest.mark.parametrize("victim", ["sender", "receiver"])
 @pytest.mark.parametrize("comes_back", [False, True])
-def test_a_power_cut_at_any_step_loses_nothing_and_leaves_no_file(victim, new_leader, comes_back):
-    for steps in count(1):
-        hosts, away = left_behind(Durable, 1, 1000, new_leader=new_leader)
+def test_a_power_cut_at_any_step_loses_nothing_and_leaves_no_file(
+    victim, new_leader, comes_back, monkeypatch
+):
+    monkeypatch.setattr(spare, "WAVE_BYTES", 0)
+    for steps in range(1, 40):
+        hosts, away = left_behind(Durable, 1, 1000, new_leader=new_leader, away_after=20)
         site, left = hosts.leader(1) if victim == "sender" else away, iter(range(steps, -9, -1))
         away.start()
         hosts.until(site.snapshot_files)
@@ -90,14 +98,14 @@ def test_a_power_cut_at_any_step_loses_nothing_and_leaves_no_file(victim, new_le
         assert_no_files(hosts)
         if is_over:
             break
-    assert steps > 2
+    assert 2 < steps < 39
 
 
 def test_a_received_file_stays_while_a_host_could_not_read_what_replaces_it():
-    hosts, away = left_behind(Durable, 1, 1000, new_leader=True)
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True, away_after=20, first_protocol=OLDER)
     old = hosts.sites[0]
     old.cut_power()
-    for protocol in (None, RESTORED_PROTOCOL - 1):  # it is down, and then it is older
+    for protocol in (None, OLDER):  # it is down, and then it is older
         if protocol is None:
             away.start()
         else:
@@ -111,8 +119,24 @@ def test_a_received_file_stays_while_a_host_could_not_read_what_replaces_it():
     assert_no_files(hosts)
 
 
+@pytest.mark.parametrize("knows", [True, False])
+def test_a_host_that_is_down_keeps_no_file_once_all_were_upgraded(knows):
+    """Without the note the returning host is as one that replaces the dead one: it has never met that."""
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True, away_after=20)
+    hosts.sites[0].cut_power()
+    if knows:
+        del hosts.sites[1].questions.hears[ASK]
+    else:
+        away.files.remove("/data/upgraded-to-14")
+    away.start()
+    hosts.copied(away)
+    hosts.tick(20)
+    assert_no_files(hosts)
+    assert away.groups[1].meta.restored is not None
+
+
 def test_it_goes_all_the_same_once_its_group_is_written_to():
-    hosts, away = left_behind(Durable, 1, 1000, new_leader=True)
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True, first_protocol=OLDER)
     hosts.sites[0].cut_power()
     away.start()
     hosts.copied(away)
@@ -156,6 +180,38 @@ def test_the_part_of_a_broken_transfer_goes_once_the_member_has_caught_up_withou
     hosts.tick(25)
     assert len(member.snapshot_files()) == 1, "a transfer may resume"
     hosts.write([1], 2)
+    assert_no_files(hosts)
+
+
+@pytest.mark.parametrize("kind", [InMemory, Durable])
+def test_a_power_cut_during_a_removal_leaves_no_file(kind):
+    for steps in count(1):
+        hosts = Hosts(kind, {1: LARGE})
+        site = hosts.sites[2]
+        hosts.write([1])
+        site.want_snapshot(site.groups[1], asked := Answer())
+        hosts.until(lambda asked=asked: asked.told)
+        site.host.registry.remove_group(1, removed := Answer())
+        jobs = cycle([site.host.writer.sync, site.host.apply_executor.run, site.host.snapshot_executor.run])
+        for job in islice(jobs, steps):
+            site.host.passes()
+            job()
+        site.cut_power()
+        site.start()
+        hosts.tick(3)
+        assert bool(site.files_of(1)) == (1 in site.groups)
+        assert 1 not in site.groups or site.groups[1].failed is None
+        if removed.told:
+            break
+    assert 1 not in site.groups
+
+
+def test_restored_machines_are_synced_together():
+    hosts, away = left_behind(Durable, 60, 1000)
+    before = dict(away.drive)
+    away.start()
+    hosts.until(lambda: len(away.restored) == 61)
+    assert away.drive == before, "each sync might flush a store that they share"
     assert_no_files(hosts)
 
 
@@ -254,11 +310,12 @@ def test_machines_in_long_calls_hold_up_no_other(side):
 
 
 @pytest.mark.parametrize("groups", [1, 8])
+@pytest.mark.parametrize("ways", [1, 2])
 @pytest.mark.parametrize(("ticks", "resumes"), [(300, True), (3200, False)])
-def test_a_transfer_resumes_after_an_outage_but_its_file_does_not_wait_for_ever(groups, ticks, resumes):
+def test_a_transfer_resumes_after_an_outage_but_does_not_wait_for_ever(groups, ways, ticks, resumes):
     hosts, away = left_behind(Durable, groups, 4 * LARGE)
     leader, offsets = hosts.sites[0], []
-    links = [(leader.address, away.address), (away.address, leader.address)]
+    links = [(leader.address, away.address), (away.address, leader.address)][:ways]
 
     def breaking(hello, offer):
         sink = away.host.scheduler.snapshot_sink(hello, offer)
@@ -281,6 +338,25 @@ def test_a_transfer_resumes_after_an_outage_but_its_file_does_not_wait_for_ever(
     hosts.copied(away)
     assert offsets.count((1, 0)) == 2 - resumes
     assert_no_files(hosts)
+
+
+def test_a_long_transfer_that_breaks_once_keeps_its_place():
+    hosts, away = left_behind(Durable, 8, 4 * LARGE)
+    wires, attempts = hosts.sites[0].host.wires, []
+    send, wires.send_snapshot = wires.send_snapshot, lambda *attempt: attempts.append(attempt)
+    away.start()
+    hosts.tick(100)
+    _, offer, chunks, done = next(each for each in attempts if each[1].group != BUSY)
+    next(chunks(0))
+    others = [each for each in attempts if each[1] is not offer]
+    done(ConnectionError())
+    hosts.tick(5)
+    assert attempts[-1][1] == offer
+    assert len(attempts) == len(others) + 2
+    wires.send_snapshot = send
+    for attempt in [*others, attempts[-1]]:
+        send(*attempt)
+    hosts.copied(away)
 
 
 def test_files_that_turn_out_small_take_no_more_slots_than_there_are():

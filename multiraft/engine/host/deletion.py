@@ -1,8 +1,8 @@
 """Deletes what a host keeps of a group that has left it.
 
-The removal is recorded first. Then the machine's state goes: without its log, a later group would take it for
-applied. Then the log goes, and only then the files, as a group in the log must have the snapshot that it
-starts from.
+The removal is recorded first, so that a restart goes on with it and needs no snapshot. Then the machine's
+state goes, then the files, and last the log. Without the log, a later group would take the state for applied,
+and no restart would delete the files.
 """
 
 from __future__ import annotations
@@ -136,15 +136,15 @@ class Deletion:
             return
         self.failure = None
         self._scheduler.guard.recovered(self.group.id, "discard")
+        remove = partial(self._env.snapshots.remove, self.group.id)
+        self._access.background.at_files(self._machine, remove, self._delete_log)
+
+    def _delete_log(self, _: None, error: BaseException | None) -> None:
         batch = self._env.store.batch()
         batch.remove(self.group.id)
-        self._scheduler.submit(batch, self._delete_files)
+        self._scheduler.submit(batch, partial(self._deleted, error))
 
-    def _delete_files(self) -> None:
-        remove = partial(self._env.snapshots.remove, self.group.id)
-        self._access.background.at_files(self._machine, remove, self._deleted)
-
-    def _deleted(self, _: None, error: BaseException | None) -> None:
+    def _deleted(self, error: BaseException | None) -> None:
         # No background job has the machine any more, and its successor cannot be made yet.
         self._access.close(self.group.id, self._machine, partial(self._closed, error))
 

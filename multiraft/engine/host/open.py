@@ -51,6 +51,7 @@ from multiraft.engine.host.tombstones import Tombstones
 from multiraft.engine.host.upgrade.directory import upgrade_directory
 from multiraft.engine.host.upgrade.hooks import is_unchecked, note_checked, warn_of_hooks
 from multiraft.engine.host.upgrade.snapshots import ConvertingImporter
+from multiraft.engine.host.upgrade_note import UpgradeFile
 from multiraft.engine.host.workers import RightOfWay, ThreadExecutor
 from multiraft.engine.peers.peer import FRAME_BYTES_MAX
 from multiraft.engine.queues.background import THREADS_MAX
@@ -186,6 +187,7 @@ class _Opening:
             promised_us=identity.promise_us,
             tracer=tracer,
             departed=tombstones,
+            upgrade_note=await run_in_thread(UpgradeFile, files, data_dir),
             pacer=RightOfWay(),
             heap=process_heap(),
             runner=self._runner,

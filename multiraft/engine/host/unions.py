@@ -2,8 +2,8 @@
 
 1. The left group has its state, and its member here has ended (scheduler/apply.py); both in one step.
 2. The left group's state is made durable.
-3. That the right one has left is noted (tombstones.py). Then its machine's state goes, then its log, then
-   its files.
+3. That the right one has left is noted (tombstones.py). Then its machine's state goes, then its files,
+   then its log.
 4. The left group's log is told, so that all may forget it (membership/merges.py).
 
 A power cut before 3 is done brings the right member back, and the left log, or what is remembered with its

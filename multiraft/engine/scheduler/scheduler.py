@@ -51,6 +51,7 @@ from multiraft.engine.peers.questions import Questions
 from multiraft.engine.peers.roll_call import RollCall
 from multiraft.engine.peers.routes import Routes
 from multiraft.engine.peers.sender import Sender
+from multiraft.engine.peers.upgraded import Upgraded
 from multiraft.engine.queues.apply_job import PIECE_S
 from multiraft.engine.queues.committed import Committed
 from multiraft.engine.queues.inbox import MESSAGES_MAX, Inbox
@@ -151,7 +152,9 @@ class Scheduler(HostState):
         splits = self.splits = Splits(self, log, questions, environment.departed)
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
-        snapshots = self._snapshots = Snapshots(self, files, committed, access, log, splits, store, questions)
+        upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
+        snapshots = Snapshots(self, files, committed, access, log, splits, store, questions, upgraded)
+        self._snapshots = snapshots
         self.shrinker = LogShrinker(self, store, snapshots)
         installer = self._installer = Installer(
             self, files, snapshots, routes, bindings, steps, changes, splits

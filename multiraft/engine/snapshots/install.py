@@ -79,7 +79,7 @@ class Installer:
         """
         group, snapshots = self._offered(peer, offer), self._snapshots
         pinned = [(each, file) for each, files in snapshots.files.pinned.items() for file in files]
-        unsynced = (pair for pair in snapshots.spare.unsynced.items() if not snapshots.is_held(pair[0]))
+        unsynced = (pair for pair in snapshots.spare.backlog() if not snapshots.is_held(pair[0]))
         if snapshots.is_stuck(group) and group in snapshots.files.pinned:
             raise SnapshotUnavailable(f"group {group.id} has not installed its last snapshot yet")
         is_small = offer.file_bytes <= SMALL_BYTES

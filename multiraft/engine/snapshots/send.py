@@ -79,11 +79,11 @@ class _Transfer:
     patience: int = 0
     """In ticks: see `PATIENCE_TIMES`."""
     moved_at: int = 0
-    """The tick at which its file was ready, or the member last turned out to have more of it."""
+    """The tick at which its file was ready, or an attempt ended that got further than those before."""
     offer: SnapshotOffer | None = None
     """The latest one."""
-    resumed: int = 0
-    """The most bytes that the member had at the start of an attempt. Written by a worker."""
+    reached: int = 0
+    """The most bytes of its file that were sent by the end of an attempt."""
     sent: int = 0
     """Bytes of the file that are on their way or there. Written by a worker."""
 
@@ -237,13 +237,17 @@ class SnapshotSender:
 
     def _prepare(self, transfer: _Transfer) -> None:
         group, now, snapshots = transfer.group, self._host.ticks, self._snapshots
+        if self._waits_for_link(transfer):
+            transfer.phase, transfer.is_asked = Phase.FAILED, False
+            self._report(transfer, ok=False)
+            return
         if not self._is_wanted(transfer) or now < transfer.again_at:
             return
         if (file := sendable(group)) is not None:
             if transfer.is_asked or transfer.offer is None:
                 took = now - transfer.since if transfer.is_asked else 0
                 transfer.patience = self._host.config.election_ticks + PATIENCE_TIMES * took
-                transfer.is_asked, transfer.moved_at = False, now
+                transfer.is_asked, transfer.moved_at, transfer.reached = False, now, 0
             self._dispatch(transfer, file)
         elif snapshots.is_held(group) and not snapshots.is_writing(group):
             self._give_way(transfer)
@@ -293,18 +297,17 @@ class SnapshotSender:
             # It leaves as an append does, and raft finds out in the same way if it was lost.
             body = cbor2.dumps([offer.generation, offer.sender, offer.to, offer.term, file.data])
             if self._questions.tell(peer.address, STATE, body):
-                self._sent(transfer, offer, 0, None)
+                self._sent(transfer, offer, None)
             else:
                 transfer.again_at = self._host.ticks + 1
             return
         self._change_slot(transfer, Size.SMALL if file.file_bytes <= SMALL_BYTES else Size.LARGE)
         transfer.phase, transfer.sent = Phase.SENDING, 0
-        had = transfer.resumed
         faults: list[Exception] = []
 
         def chunks(offset: int) -> Iterator[bytes]:
             """In a worker."""
-            transfer.resumed, transfer.sent = max(transfer.resumed, offset), offset
+            transfer.sent = offset
             try:
                 for chunk in self._snapshots.store.raw(file, offset):
                     transfer.sent += len(chunk)
@@ -317,7 +320,7 @@ class SnapshotSender:
             """Called by the transport, perhaps in the middle of a pass."""
             if faults:
                 self._host.call_soon(partial(self._forget_file, group, file))
-            self._host.call_soon(partial(self._sent, transfer, offer, had, error))
+            self._host.call_soon(partial(self._sent, transfer, offer, error))
 
         self._transport.send_snapshot(peer.address, offer, chunks, done)
 
@@ -327,7 +330,7 @@ class SnapshotSender:
         if group.snapshot_file is file:
             group.snapshot_file = None
 
-    def _sent(self, transfer: _Transfer, offer: SnapshotOffer, had: int, error: BaseException | None) -> None:
+    def _sent(self, transfer: _Transfer, offer: SnapshotOffer, error: BaseException | None) -> None:
         """`had`: its `resumed` before this attempt."""
         events, now = self._host.events, self._host.ticks
         place = (offer.group, offer.snapshot.index, offer.file_bytes, transfer.peer.address, offer.to)
@@ -341,8 +344,8 @@ class SnapshotSender:
         self.is_due = True
         if error is None and transfer.slot is not None:
             self._refusals.pop(transfer.slot, None)
-        if transfer.resumed > had:
-            transfer.moved_at = now
+        if transfer.sent > transfer.reached:
+            transfer.reached, transfer.moved_at = transfer.sent, now
         self._report(transfer, ok=error is None)
 
     def _report(self, transfer: _Transfer, *, ok: bool) -> None:
@@ -353,7 +356,7 @@ class SnapshotSender:
     def _is_over(self, transfer: _Transfer) -> bool:
         """Whether the member has answered since the transfer ended, or is not waited for any longer."""
         progress, timeout = _progress(transfer), ANSWER_TIMEOUTS * self._host.config.election_ticks
-        if self._waits_for_link(transfer):
+        if transfer.phase is Phase.FAILED and self._waits_for_link(transfer):
             transfer.moved_at = self._host.ticks  # neither the timeout nor its patience runs meanwhile
         if progress is None or self._host.ticks > max(transfer.since, transfer.moved_at) + timeout:
             return True
@@ -365,9 +368,8 @@ class SnapshotSender:
         host, slot = self._host, transfer.slot
         assert slot is not None
         return (
-            transfer.phase is Phase.FAILED
-            and max(transfer.sent, transfer.resumed) > SMALL_BYTES
-            and not transfer.peer.is_heard
+            transfer.reached > SMALL_BYTES
+            and (transfer.peer.up is False or not transfer.peer.is_heard)
             and host.ticks <= transfer.since + OUTAGE_TIMEOUTS * host.config.election_ticks
             and not (host.disk_full or self._lines.holds_up_other_peers(slot))
         )

@@ -11,7 +11,7 @@ Raft's own, which the log here never had. Then the group's metadata says so in i
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -19,16 +19,20 @@ from typing import Final
 import attrs
 
 from multiraft.engine.groups.group import Group
-from multiraft.engine.peers.questions import Questions
+from multiraft.engine.peers.upgraded import Upgraded
 from multiraft.engine.queues.log_batch import LogBatch
 from multiraft.engine.snapshots.files import KeptFiles, is_temporary
 from multiraft.engine.snapshots.standing import lacks_nothing
 from multiraft.interfaces import SnapshotFile
-from multiraft.protocols import RESTORED_PROTOCOL
 from multiraft.types import Index
 
 LOOKS_MAX: Final = 256
 """Files that had to stay, and are looked at again in one election timeout."""
+WAVE_BYTES: Final = 32 << 20
+"""Restored machines are synced together, once in an election timeout or when their files have this size.
+Each sync may flush a store that they share, so one after each restore would multiply its writes."""
+FILE_BYTES_MIN: Final = 32 << 10
+"""What a smaller file counts for."""
 
 
 @attrs.define
@@ -47,19 +51,22 @@ class SpareFiles:
         self,
         files: KeptFiles,
         log: LogBatch,
-        questions: Questions,
+        upgraded: Upgraded,
         is_busy: Callable[[Group], bool],
         sync: Callable[[Group], None],
     ) -> None:
         """`is_busy`: the group cannot be captured now. `sync`: has it synced, and `synced` called."""
         self._files = files
         self._log = log
-        self._questions = questions
+        self._upgraded = upgraded
         self._is_busy = is_busy
         self._sync = sync
         self._spare: dict[Group, _Spare] = {}
-        self.unsynced: dict[Group, SnapshotFile] = {}
+        self._unsynced: dict[Group, SnapshotFile] = {}
         """Those that wait for their sync."""
+        self._unsynced_bytes = 0
+        self._wave: dict[Group, None] = {}
+        """Those of them whose sync was not asked for yet."""
         self._transfers: Counter[Group] = Counter()
 
     def add(self, group: Group, synced: Index | None = None) -> None:
@@ -74,11 +81,19 @@ class SpareFiles:
         spare = self._spare.get(group)
         if spare is not None and captured >= spare.file.snapshot.index:
             spare.synced, spare.captured = stands, captured
-            self.unsynced.pop(group, None)
+            self._stop_waiting(group)
 
     def forget(self, group: Group) -> None:
         self._spare.pop(group, None)
-        self.unsynced.pop(group, None)
+        self._stop_waiting(group)
+
+    def _stop_waiting(self, group: Group) -> None:
+        if (file := self._unsynced.pop(group, None)) is not None:
+            self._unsynced_bytes -= max(file.file_bytes, FILE_BYTES_MIN)
+
+    def backlog(self) -> Iterable[tuple[Group, SnapshotFile]]:
+        """The files that wait for their sync, if they are more than two waves."""
+        return self._unsynced.items() if self._unsynced_bytes > 2 * WAVE_BYTES else ()
 
     def hold(self, group: Group) -> None:
         """A transfer has its turn."""
@@ -91,9 +106,17 @@ class SpareFiles:
             self.look(group)
 
     def look_again(self) -> None:
+        """Once in each election timeout."""
+        self._upgraded.look()
         for group in [*islice(self._spare, LOOKS_MAX)]:
             self._spare[group] = self._spare.pop(group)
             self.look(group)
+        self._sync_wave()
+
+    def _sync_wave(self) -> None:
+        wave, self._wave = self._wave, {}
+        for group in filter(self._unsynced.__contains__, wave):
+            self._sync(group)
 
     def look(self, group: Group) -> None:
         """Take the next step towards deleting the group's file, if it has one to delete."""
@@ -106,14 +129,18 @@ class SpareFiles:
         elif self._is_busy(group):
             return  # after a split, this may be the only snapshot that a member can get
         elif spare.synced is None:
-            self.unsynced[group] = spare.file
-            self._sync(group)
+            if group not in self._unsynced:
+                self._unsynced[group] = spare.file
+                self._unsynced_bytes += max(spare.file.file_bytes, FILE_BYTES_MIN)
+            self._wave[group] = None
+            if self._unsynced_bytes >= WAVE_BYTES:
+                self._sync_wave()
         elif lacks_nothing(group.log, spare.synced, point):
             # Only after the sync and the metadata: until then a restart restores the machine from the file.
             self.forget(group)
             group.snapshot_file = None
             self._files.drop(group, spare.file)
-        elif group.meta.restored != (spare.synced, point) and self._all_can_read_it():
+        elif group.meta.restored != (spare.synced, point) and self._upgraded.are_all():
             group.meta = attrs.evolve(group.meta, restored=(spare.synced, point))
             group.host.call_soon(partial(self._record, group))
         elif group.applied > spare.captured:
@@ -122,7 +149,3 @@ class SpareFiles:
     def _record(self, group: Group) -> None:
         if group.failed is None:
             self._log.record_meta(group, partial(self.look, group))
-
-    def _all_can_read_it(self) -> bool:
-        """A host that was not met since the start may be older."""
-        return all(peer.protocol >= RESTORED_PROTOCOL for peer in self._questions.neighbours())

@@ -18,6 +18,7 @@ from multiraft.engine.host.identity import (
 )
 from multiraft.engine.host.registry import Registry
 from multiraft.engine.host.runner import Receiver
+from multiraft.engine.host.upgrade_note import UpgradeFile
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import MultiraftError
 from multiraft.interfaces import LogStore, MachineFactory, Random, SnapshotOffer
@@ -213,6 +214,7 @@ class Process(ABC):
             hello=self.hello,
             promised_us=identity.promise_us,
             departed=self.departed,
+            upgrade_note=UpgradeFile(self.files, DATA_DIR),
             runner=self,
         )
         scheduler = Scheduler(self.config, environment)

@@ -1,0 +1,70 @@
+"""Finds out whether all hosts have been upgraded, so that none is to go back to the release before.
+
+Only a host that has a route to all others can see that. In a cluster those are the directory group's voters.
+The others ask when they need to know. Each host keeps the answer on disk: one that is down cannot be met.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from multiraft.engine.environment import UpgradeNote
+from multiraft.engine.groups.host_state import HostState
+from multiraft.engine.peers.questions import Questions
+from multiraft.engine.peers.routes import Routes
+from multiraft.messages import Hello
+from multiraft.protocols import RESTORED_PROTOCOL
+
+ASK: Final = "all-upgraded?"
+YES: Final = "all-upgraded"
+
+
+class Upgraded:
+    """Says when a format may be written that the release before cannot read."""
+
+    def __init__(self, host: HostState, routes: Routes, questions: Questions, note: UpgradeNote) -> None:
+        self._host = host
+        self._routes = routes
+        self._questions = questions
+        self._note = note
+        self._is_known = note.is_written
+        self._is_needed = False
+        questions.hears[ASK], questions.hears[YES] = self._asked, self._told
+
+    def are_all(self) -> bool:
+        """If it is not known yet, the next `look` asks other hosts."""
+        peers = self._questions.neighbours()
+        self._is_needed = not self._is_known
+        return (self._is_known or not peers) and not self._has_older_peer()
+
+    def look(self) -> None:
+        """Once in each election timeout."""
+        if self._is_known or self._has_older_peer():
+            return
+        peers = self._questions.neighbours()
+        has_met_all = bool(peers) and not self._routes.far and all(peer.protocol for peer in peers)
+        # A member that has no state yet knows only its leader.
+        if has_met_all and all(group.membership.members for group in self._host.groups.values()):
+            self._learn()
+        elif self._is_needed:
+            self._is_needed = False
+            for peer in peers:
+                if peer.connected:
+                    self._questions.tell(peer.address, ASK, b"")
+
+    def _has_older_peer(self) -> bool:
+        return any(0 < peer.protocol < RESTORED_PROTOCOL for peer in self._questions.neighbours())
+
+    def _asked(self, peer: Hello, _: bytes) -> None:
+        if self._is_known and not self._has_older_peer():
+            self._questions.tell(peer.address, YES, b"")
+
+    def _told(self, _peer: Hello, _: bytes) -> None:
+        self._host.call_soon(self._learn)
+
+    def _learn(self) -> None:
+        if not self._is_known:
+            self._is_known = True
+            self._host.file_executor.submit(
+                self._note.write, lambda *_: None
+            )  # if it fails, the next start asks
