@@ -19,7 +19,7 @@ from multiraft.engine.host.health import ALIVE
 from multiraft.engine.peers.roll_call import ROLL_CALL
 from multiraft.errors import HostUnreachable
 from multiraft.messages import Hello, Lane
-from multiraft.protocols import PROTOCOL_NEWEST
+from multiraft.protocols import PROTOCOL_NEWEST, RESTORED_PROTOCOL
 from multiraft.ranges import function
 from multiraft.storage.memory import MemoryFiles
 from multiraft.testing.simulator import process
@@ -418,3 +418,25 @@ async def test_a_first_call_gives_up_on_a_host_that_the_leader_does_not_hear(fle
     hung.pause(10)
     with trio.fail_after(2.5), pytest.raises(HostUnreachable):
         await one.node.host.call(hung.address, "echo", b"")
+
+
+@simulated
+async def test_a_learner_knows_that_all_hosts_are_upgraded_only_when_a_voter_has_met_them(fleet, versions):
+    versions.update({f"h{number}:1": RESTORED_PROTOCOL - 1 for number in range(1, HOSTS + 1)})
+    hosts = await start(fleet, HOSTS)
+    _, (one, _, old) = await by_role(hosts)
+    for host in hosts:
+        host.stop(power_lost=False)
+    versions.clear()
+    await revive(*(each for each in hosts if each is not old))
+
+    async def knows():
+        for _ in range(4):
+            await trio.sleep(1)
+            found = one.scheduler._snapshots.spare._upgraded.are_all()
+        return found
+
+    assert not await knows()
+    await revive(old)
+    assert await knows()
+    assert old.address not in links(one)
