@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 from multiraft.engine.groups.guard import Call
+from multiraft.engine.groups.members import predefined
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.peers.upgraded import ASK
 from multiraft.engine.snapshots import spare
@@ -18,6 +19,7 @@ from multiraft.errors import StorageFull
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Hello
 from multiraft.protocols import RESTORED_PROTOCOL, STATES_PROTOCOL
+from multiraft.types import Member
 from tests.scheduler.bench_host import Answer, HeldExecutor
 from tests.snapshots.hosts import BUSY, Blocking, Durable, Hosts, InMemory, Unmeasured
 
@@ -135,6 +137,18 @@ def test_a_host_that_is_down_keeps_no_file_once_all_were_upgraded(knows):
     assert away.groups[1].meta.restored is not None
 
 
+def test_a_host_does_not_speak_for_one_that_it_shares_no_group_with():
+    hosts, away = left_behind(Durable, 1, 1000, new_leader=True, away_after=20)
+    away.files.remove("/data/upgraded-to-14")
+    away.start()
+    members = predefined([Member(3, away.address), Member(4, "h4:1")])
+    away.host.registry.create_groups({7: (members, GroupMeta(3))}, Answer())
+    hosts.copied(away)
+    hosts.tick(50)
+    assert len(away.files_of(1)) == 1
+    assert away.groups[1].meta.restored is None
+
+
 def test_it_goes_all_the_same_once_its_group_is_written_to():
     hosts, away = left_behind(Durable, 1, 1000, new_leader=True, first_protocol=OLDER)
     hosts.sites[0].cut_power()
@@ -249,6 +263,20 @@ def test_a_file_that_does_not_fit_holds_up_no_other():
     assert_no_files(hosts)
 
 
+def test_a_file_that_does_not_fit_holds_up_no_other_line():
+    hosts, away = left_behind(Durable, 60, 1000)
+    leader = hosts.sites[0]
+    hosts.sizes[1] = 20 * LARGE
+    leader._snapshots.sizes.note(leader.groups[1], 20 * LARGE)
+    leader.files.capacity = 1 << 40
+    leader.files.capacity += 10 * LARGE - leader.files.room("/data")[0]
+    leader.host.scheduler.disk_free_bytes = 10 * LARGE
+    away.start()
+    hosts.until(lambda: len(away.restored) == 60)
+    leader.files.capacity = None
+    hosts.copied(away)
+
+
 def test_groups_that_are_refused_hold_up_no_other():
     hosts, away = left_behind(Durable, 8, LARGE)
 
@@ -307,6 +335,17 @@ def test_machines_in_long_calls_hold_up_no_other(side):
         assert len(away.snapshot_files()) == (10 if side else 0)
     hosts.copied(away)
     assert_no_files(hosts)
+
+
+def test_machines_in_long_calls_keep_to_the_senders_room():
+    hosts, away = left_behind(Blocking, 8, LARGE, machine_threads=16)
+    leader = hosts.sites[0]
+    leader.host.scheduler.disk_free_bytes = 3 * LARGE
+    with stuck(leader, range(1, 8)):
+        away.start()
+        hosts.tick(100)
+    hosts.copied(away)
+    assert leader.most_files <= 2, "with that of the small group"
 
 
 @pytest.mark.parametrize("groups", [1, 8])

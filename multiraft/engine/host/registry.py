@@ -543,7 +543,7 @@ class _Creation:
     def begin(self, machines: Mapping[GroupId, StateMachine]) -> None:
         """The groups have machines, without state."""
         self._machines = machines
-        # The power may have failed between the end of a former group's log and that of its files.
+        # A former group's files may have outlasted its log, as 0.6 deleted them last.
         # One that fits the new log by its index and term would be restored at the next start.
         self._scheduler.file_executor.submit(self._delete_files, self._cleared)
 

@@ -14,6 +14,7 @@ from multiraft.engine.peers.questions import Questions
 from multiraft.engine.peers.routes import Routes
 from multiraft.messages import Hello
 from multiraft.protocols import RESTORED_PROTOCOL
+from multiraft.types import DIRECTORY
 
 ASK: Final = "all-upgraded?"
 YES: Final = "all-upgraded"
@@ -43,20 +44,30 @@ class Upgraded:
             return
         peers = self._questions.neighbours()
         has_met_all = bool(peers) and not self._routes.far and all(peer.protocol for peer in peers)
-        # A member that has no state yet knows only its leader.
-        if has_met_all and all(group.membership.members for group in self._host.groups.values()):
+        if has_met_all and self._knows_all_members():
             self._learn()
         elif self._is_needed:
             self._is_needed = False
+            unmet = " ".join(peer.address for peer in peers if not peer.protocol).encode()
             for peer in peers:
                 if peer.connected:
-                    self._questions.tell(peer.address, ASK, b"")
+                    self._questions.tell(peer.address, ASK, unmet)
+
+    def _knows_all_members(self) -> bool:
+        """A member without state knows only its leader. Hosts may have joined while this one was down."""
+        groups = self._host.groups
+        known = groups.get(DIRECTORY)
+        is_current = known is None or (bool(known.raft.leader) and known.applied >= known.raft.heard_commit)
+        return is_current and all(group.membership.members for group in groups.values())
 
     def _has_older_peer(self) -> bool:
         return any(0 < peer.protocol < RESTORED_PROTOCOL for peer in self._questions.neighbours())
 
-    def _asked(self, peer: Hello, _: bytes) -> None:
-        if self._is_known and not self._has_older_peer():
+    def _asked(self, peer: Hello, unmet: bytes) -> None:
+        """Without a directory group, this host can speak only for those that share a group with it."""
+        own = {each.address.encode() for each in self._questions.neighbours()}
+        covers_them = DIRECTORY in self._host.groups or own.issuperset(unmet.split())
+        if self._is_known and covers_them and not self._has_older_peer():
             self._questions.tell(peer.address, YES, b"")
 
     def _told(self, _peer: Hello, _: bytes) -> None:

@@ -228,10 +228,8 @@ class SnapshotSender:
         if not group.machine.snapshot_on_demand or group.snapshot_file is not None:
             return True
         others = {each.group for each in self._active if each.group.machine.snapshot_on_demand}
-        if all(map(self._snapshots.is_stuck, others)) or group in others:
+        if not others or group in others or not (free or self._host.disk_full):
             return True
-        if not (free or self._host.disk_full):
-            return True  # it is not known
         sizes = map(self._snapshots.sizes.of, [group, *others])
         return not overtakes and sum(UNKNOWN_BYTES if each is None else each for each in sizes) <= free // 2
 
@@ -260,8 +258,7 @@ class SnapshotSender:
             transfer.is_asked, transfer.again_at = False, now + 1
             if snapshots.lacks_room(group):
                 transfer.again_at += self._host.config.election_ticks + PATIENCE_TIMES * took
-                assert transfer.slot is not None
-                if self._lines.has_waiting(transfer.slot):
+                if self.waiting:  # in any line, as its size counts against them all
                     self._give_way(transfer)
         elif snapshots.is_stuck(group) and not snapshots.is_writing(group):
             self._change_slot(transfer, Size.STUCK)
@@ -331,7 +328,6 @@ class SnapshotSender:
             group.snapshot_file = None
 
     def _sent(self, transfer: _Transfer, offer: SnapshotOffer, error: BaseException | None) -> None:
-        """`had`: its `resumed` before this attempt."""
         events, now = self._host.events, self._host.ticks
         place = (offer.group, offer.snapshot.index, offer.file_bytes, transfer.peer.address, offer.to)
         if error is not None:
