@@ -15,6 +15,7 @@ from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machine.machines import Guarded
 from multiraft.cluster.machine.standing import leads, present
 from multiraft.engine.groups.later import Later
+from multiraft.engine.snapshots.send import SnapshotSender
 from tests.cluster.test_any_key import clusters, until
 from tests.cluster.word_fleet import Shelves, spread_over
 from tests.host.gate import Gated
@@ -192,7 +193,7 @@ async def test_a_copy_without_state_stays_while_its_group_counts_on_it(tmp_path:
         lead = first.reconciler._lead
         vars(first.reconciler)["_lead"] = lambda *_: Later.of("held")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(first.host.group(2).host, "want_snapshot", lambda *_: None)
+            patch.setattr(SnapshotSender, "send", lambda *_: None)
             await first.move(2, [1, 2])
             await until(lambda: len(second.router.table.groups[2].members) == 2)
             await first.move(2, [1])

@@ -8,6 +8,7 @@ import trio
 
 from multiraft.cluster.routing.batching import Batcher
 from multiraft.engine.groups.later import Later
+from multiraft.engine.groups.waiters import Nobody
 from multiraft.errors import NoLeader, StorageFailed
 from multiraft.ranges import Abort
 from multiraft.ranges.backup.pins import Pins
@@ -85,12 +86,14 @@ async def follower_needs_a_snapshot(stage):
     """Both it and the leader have staged rows."""
     while not (stage._placed() and len(stage._members_of(stage.db.range_of(A))) == 3):  # noqa: ASYNC110 - virtual time
         await trio.sleep(0.5)
-    follower, _, leader = sorted(stage.hosts, key=lambda host: group_of_a(host).raft.role.name == "LEADER")
+    follower, third, leader = sorted(stage.hosts, key=lambda at: group_of_a(at).raft.role.name == "LEADER")
     await leader.server.put(A, b"old")
     await follower.server.get(A)
-    stage.network.block([(leader, follower)])
+    stage.network.block([(leader, follower), (third, follower)])
     await leader.server.put(A, b"new")
-    leader.scheduler.want_snapshot(group_of_a(leader), None)
+    await third.server.get(A)
+    for host in (leader, third):  # either may lead in the end
+        host.scheduler.want_snapshot(group_of_a(host), Nobody())  # a program's file stays
     await trio.sleep(3.1)  # the stream breaks, and with it the append
     stage.network.unblock_all()
     await trio.sleep(2)
