@@ -40,6 +40,8 @@ async def test_a_host_is_forgotten_only_once_it_has_neither_a_replica_nor_a_vote
     await cluster.move(group, [1, 2, 3])
     await until(lambda: not cluster.router.table.carried_by(4))
     assert await cluster.left_on(2) == 2
+    while await cluster.left_on(4):  # noqa: ASYNC110 - until another host has its vote
+        await trio.sleep(0.5)
     assert await cluster.forget_host(4)
     assert (4 in cluster.hosts, in_directory()) == (False, False)
 
@@ -150,7 +152,8 @@ async def test_a_lagging_host_removes_one_that_was_drained_meanwhile(fleet):
     await first.node.drain(leaving.address)
     fleet.network.heal()
     await lagging.node.remove_host(leaving.address)
-    assert len(first.node.hosts) == 3
+    assert len(lagging.node.hosts) == 3
+    await until(lambda: len(first.node.hosts) == 3)
 
 
 @simulated

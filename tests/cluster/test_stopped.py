@@ -583,6 +583,7 @@ async def test_new_ranges_avoid_a_full_host_while_others_have_room(fleet, monkey
     await trio.sleep(1)
     for number, host in enumerate(others):
         await host.node.create_range(b"%d" % number, b"%d~" % number)
+    await trio.sleep(0.5)  # a range serves as soon as a majority has it
     assert len(full.node.host.groups) - 1 == (2 if count == 3 else 0)
     full.node.host._scheduler.disk_full = None
     await trio.sleep(1)
