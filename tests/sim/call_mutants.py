@@ -85,7 +85,18 @@ FOCUS |= {
     },
 }
 
-FOCUS["any_member_confirms_its_own_read"] = {**FOCUS["reads_need_no_quorum"], "hosts": 5}
+FOCUS["any_member_confirms_its_own_read"] = {
+    "faults": ("partition",),
+    "fault_every_s": 1.5,
+    "reads_percent": 60,
+    "operation_every_s": 0.02,
+    "hosts": 5,
+    "check_quorum": False,  # so that a deposed leader goes on
+    "lease": False,
+    "restless": False,
+    "tick_interval_s": 0.05,
+    "election_ticks": 5,
+}
 
 STALE_READS = (
     "reads_need_no_quorum",

@@ -9,6 +9,7 @@ from itertools import product
 from typing import Any
 
 from multiraft.engine.groups.members import Step, Verb
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Lane, Message, MessageType
 from multiraft.testing.simulator.network import Network
@@ -318,8 +319,9 @@ def a_group_is_deleted_here_while_it_divides() -> None:
     stage.until(lambda: births.under_way(1))
     c.departed.add((1, stage.group(c).member_id))
     stage.cluster.invariants.forget(c, 1)
+    log = stage.group(c).log
     c.registry.remove_group(1, Unheard())
-    stage.until(lambda: 1 not in c.journal.durable)
+    stage.until(lambda: bool(GroupMeta.decode(log.meta).forgotten))  # a restart replays nothing from here on
     c.stop(power_lost=True)
     c.restart()
     _require(_has(c), "its new half was in the log before the split was gone from there")

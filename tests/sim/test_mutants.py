@@ -76,7 +76,7 @@ CAUGHT_BY = {
     "old_sessions_take_back_new_words": 0,
     "follower_truncates_what_matches": 10,
     "capture_goes_to_the_worker": 2,
-    "any_member_confirms_its_own_read": 4,
+    "any_member_confirms_its_own_read": 3,
     "nothing_is_kept_for_absent_members": 1,
     "only_leaders_keep_what_others_lack": 2,
     "large_states_are_written_for_little_log": 1,
