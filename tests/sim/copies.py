@@ -74,10 +74,7 @@ class Copies:
 
     def _pass(self, copy):
         """A group's only voter needs no peer, so nothing would keep its copy from leading."""
-        if any(
-            group.raft.conf_state().voters == (group.member_id,) and group.applied >= group.raft.committed
-            for group in copy.scheduler.groups.values()
-        ):
+        if any(each.raft.conf_state().voters == (each.member_id,) for each in copy.scheduler.groups.values()):
             self._end(copy)
         else:
             type(copy)._run_pass(copy)

@@ -223,7 +223,9 @@ class HostCosts:
         entries, noticed_at = self._entries[group], self._heard_at(place) + SILENT_TIMEOUTS * timeout_s
         is_behind = has < log.last and entries[has + 1].written_at < self._host.world.now - timeout_s
         is_away = noticed_at < self._host.world.now
-        return (is_behind or is_away) and (has >= log.base or entries[log.base].written_at <= noticed_at)
+        has_just_returned = has < log.last and entries[has + 1].written_at < place.costs._started_at
+        can_be_served = has >= log.base or entries[log.base].written_at <= noticed_at
+        return (is_behind or is_away or has_just_returned) and can_be_served
 
     def _was_full(self):
         return self._host.world.now < self.full_until + FULL_DISK_LASTS_S
