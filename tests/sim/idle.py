@@ -55,7 +55,7 @@ def _watched(cluster, work):
 
         def counted(operation, path):
             # The invariants ask whether files exist. A host without its folder may campaign in vain.
-            if operation != "exists" and host.lost is None:
+            if operation != "exists" and host.lost is None and not _campaigns_in_vain(cluster, host):
                 work[f"{host.name}: {operation} {path}"] += 1
             begin(operation, path)
 
@@ -89,13 +89,25 @@ def _groups_of(item):
     return [group]
 
 
-def _waits_for_operator(cluster, group_id):
-    """A replica has missed its own removal, or looks for a member at an address that has lost its host.
+def _campaigns_in_vain(cluster, host):
+    """Each campaign without a pre-vote writes its term."""
+    groups = host.scheduler.groups if host.scheduler is not None else ()
+    return _beats_too_rarely(cluster) or (
+        not host.config.pre_vote and any(_waits_for_operator(cluster, each) for each in groups)
+    )
 
-    Or heartbeats are set so rare that one late ack ends a session, and groups attach again and again.
+
+def _beats_too_rarely(cluster):
+    """One late ack then ends a session, and groups attach or elect again and again."""
+    return any(2 * host.config.heartbeat_ticks > host.config.election_ticks for host in cluster.hosts)
+
+
+def _waits_for_operator(cluster, group_id):
+    """A replica has missed its own removal or merge, or looks for a member at an address that has lost its
+    host. Or the hosts' settings must be corrected.
     """
     histories = cluster.invariants.groups
-    if any(2 * host.config.heartbeat_ticks > host.config.election_ticks for host in cluster.hosts):
+    if _beats_too_rarely(cluster):
         return True
     if group_id not in histories:
         return False
@@ -110,6 +122,9 @@ def _waits_for_operator(cluster, group_id):
         if members and group.member_id not in cluster.present(group_id):
             return True
         places = histories[group_id].places
+        others = [places[each.id].scheduler for each in members if each.id != group.member_id]
+        if group.frozen and others and all(each and group_id not in each.groups for each in others):
+            return True
         if any(each.address in lost or each.address != places[each.id].address for each in members):
             return True
     return False

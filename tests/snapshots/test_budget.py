@@ -282,6 +282,28 @@ def test_a_failed_sync_stops_its_group_whoever_wanted_it():
     assert {each.raft.first_index for each in host.scheduler.groups.values()} == {2}
 
 
+def test_a_crash_before_a_compaction_record_leaves_no_file_behind():
+    class Padded(Counter):
+        def snapshot(self):
+            return [*super().snapshot(), bytes(budget.LOGGED_BYTES_MAX)]
+
+        def restore(self, chunks):
+            super().restore([b"".join(chunks)[: -budget.LOGGED_BYTES_MAX]])
+
+    def files(host):
+        return [len(host.scheduler._snapshots.store.files(id_)) for id_ in host.scheduler.groups]
+
+    host = opened(Padded)
+    write(host, 100, size=500)
+    assert files(host) == [1] * GROUPS
+    host.scheduler._snapshots._cut = lambda *_: None
+    while max(files(host)) == 1:
+        write(host, 1, size=500)
+    again = opened(Padded, files=host.power_cut())
+    write(again, 200, size=500)
+    assert files(again) == [1] * GROUPS
+
+
 def test_a_large_state_is_not_rewritten_for_a_little_log():
     class Large(Counter):
         def snapshot(self):

@@ -74,13 +74,16 @@ class KeptFiles:
         for each in (self.pinned, self.arriving, self._early):
             each.pop(group, None)
 
-    def shrunk(self, group: Group, replaced: SnapshotFile | None = None) -> None:
-        """The budget's compaction record is durable. Only now may the file go that the group stood on."""
+    def shrunk(self, group: Group, replaced: SnapshotFile | None = None, *, has_older: bool = False) -> None:
+        """The budget's compaction record is durable. Only now may the file go that the group stood on.
+
+        `has_older`: that file had no compaction record, so the one before it may be there too.
+        """
         if group.failed is not None:
             return
         if replaced is not None and group.snapshot_file is replaced:
             group.snapshot_file = None  # the log has the state
-        if self._host.disk_full or group.machine.snapshot_on_demand or group in self._early:
+        if has_older or self._host.disk_full or group.machine.snapshot_on_demand or group in self._early:
             self.compacted(group)
         elif replaced is not None:
             self.drop(group, replaced)

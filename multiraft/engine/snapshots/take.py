@@ -458,7 +458,8 @@ class Snapshots:
             self.taken += 1
             self._stand_on(group, point.index, _size(state.chunks))
             logged = LoggedState(state.generation, [*state.chunks])
-            then = partial(self.files.shrunk, group, group.snapshot_file)
+            known = group.snapshot_file
+            then = partial(self.files.shrunk, group, known, has_older=_is_unrecorded(group, known))
             self._cut(group, point, point.index, taking.old, then, logged)
         self._done(taking)
 
@@ -761,7 +762,8 @@ class Snapshots:
         self._stand_on(group, file.snapshot.index, file.file_bytes)
         then = partial(self.files.compacted, group)
         if taking.purpose is Purpose.BUDGET:
-            then = partial(self.files.shrunk, group, None if known is file else known)
+            replaced = None if known is file else known
+            then = partial(self.files.shrunk, group, replaced, has_older=_is_unrecorded(group, known))
         # A file that is about to go cannot stand in for Raft's own entries behind the machine's last one.
         stands = file.snapshot.index if taking.synced is None else taking.synced
         self._cut(group, file.snapshot, stands, taking.old, then)
@@ -810,6 +812,11 @@ class Snapshots:
 def _size(chunks: Iterable[bytes] | None) -> int:
     """0 for chunks that are made only as they are read."""
     return sum(map(len, chunks)) if isinstance(chunks, list) else 0
+
+
+def _is_unrecorded(group: Group, file: SnapshotFile | None) -> bool:
+    """Whether the file is ahead of the log's snapshot point, as after a crash between the two."""
+    return file is not None and file.snapshot.index > group.log.snapshot_point.index
 
 
 def _while_here(group: Group, chunks: Iterable[bytes]) -> Iterator[bytes]:
