@@ -98,6 +98,8 @@ class LogShrinker:
                 snapshots.shrink(group, decision.index)
             elif decision.step is Step.CUT:
                 acts = snapshots.trim(group, decision.index)
+        if acts:
+            self._proposals.pop(group, None)
         if reason is not None:
             self._holders[group.id] = group.log.weight_after(0), reason
         return acts
@@ -127,11 +129,10 @@ class LogShrinker:
 
     def _last_proposal(self, group: Group, old: int) -> int:
         """An idle host that is over its budget asks the same in every round, and must not read it again."""
-        asked, found = self._proposals.pop(group, (0, 0))
+        asked, found = self._proposals.get(group, (0, 0))
         if asked != old:
             most = budget.own_entries_max(self._usage.budget, len(self._host.groups))
             found = last_proposal(group, old, most)
-        if found < old:
             self._proposals[group] = old, found
         return found
 
