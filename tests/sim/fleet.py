@@ -128,7 +128,7 @@ class Fleet(Cluster):
         if host.alive:
             host.stop(power_lost=True)
         self.world.log(host.name, "lost its disk")
-        host.lost = host.journal.durable
+        host.lost, host.replaced = host.journal.durable, True
         number = max(each.number for each in self.hosts) + 1
         new = self.host_type(self, number)
         new.address = new.first_address = host.address
