@@ -32,6 +32,10 @@ class EngineAccess:
         """Have `apply` wait while its results have no room in `replies`."""
         self._scheduler.replies = replies
 
+    def are_all_upgraded(self) -> bool:
+        """Whether a format may be written that the release before cannot read."""
+        return self._scheduler._snapshots.spare._upgraded.are_all()
+
     def count_leaders(self) -> int:
         return len(self._scheduler.leading)
 
