@@ -90,7 +90,7 @@ class SnapshotPins(Pinning[_Range]):
         """Reads go by the range's time, which stands still while nothing is written."""
         with suppress(MultiraftError, NotHere):
             machine, now = machine_of(group), self._host.now_ms()
-            if machine.keys.mixed and machine.keys.next_moment <= now:
+            if machine.keys.mixed and (machine.is_swept or machine.keys.next_moment <= now):
                 await self._replicas.sweep(group, now, [machine.span.start or FIRST_KEY])
 
     async def _serve(self, method: str, id_: bytes, *arguments: Any) -> object:

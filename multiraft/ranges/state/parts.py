@@ -136,9 +136,17 @@ class Parts:
 
     def by_moment(self, iterate: Iterate, start: int, end: int = (1 << 64) - 1) -> Iterator[Row]:
         """Rows of the "x" table, from a moment on."""
+        return self._merged(self._moments(iterate, start, end), KEY_AT + NUMBER.size)
+
+    def expiries(self, iterate: Iterate, start: int, end: int) -> Iterator[tuple[int, bytes] | None]:
+        """Moments and keys of the "x" table, and None for each row of another group."""
+        at = KEY_AT + NUMBER.size
+        for row, _ in merge(*self._moments(iterate, start, end), key=_place):
+            yield (NUMBER.unpack_from(row, KEY_AT)[0], row[at:]) if self.has(row, row[at:]) else None
+
+    def _moments(self, iterate: Iterate, start: int, end: int) -> list[Iterator[Row]]:
         first, last = NUMBER.pack(start), NUMBER.pack(end)
-        tables = [iterate(space.moments + first, space.moments + last) for space in self._different()]
-        return self._merged(tables, KEY_AT + NUMBER.size)
+        return [iterate(space.moments + first, space.moments + last) for space in self._different()]
 
     def sample(self, iterate: Iterate, start: int = 0) -> Iterator[tuple[bytes, bytes | None]]:
         """Sums and keys in the order of sums; None: that one is another group's. Those are not stepped over:
@@ -148,9 +156,10 @@ class Parts:
             for space in self._different()
         ]
         rows, at = (tables[0] if len(tables) == 1 else merge(*tables, key=_place)), KEY_AT + SUM_BYTES
-        return ((row[KEY_AT:at], row[at:] if self._has(row, row[at:]) else None) for row, _ in rows)
+        return ((row[KEY_AT:at], row[at:] if self.has(row, row[at:]) else None) for row, _ in rows)
 
-    def _has(self, row: bytes, key: bytes) -> bool:
+    def has(self, row: bytes, key: bytes) -> bool:
+        """Whether a row of that key, in one of these spaces, is the group's."""
         if not self.shared or self.keys is None:
             return True
         return key in self.keys and row.startswith(self.of(key).start)

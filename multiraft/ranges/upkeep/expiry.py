@@ -6,10 +6,10 @@ queue behind the backlogs of others, so mass expiry in some ranges does not dela
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from typing import Final
 
 import trio
@@ -24,7 +24,7 @@ from multiraft.ranges.model.commands import Expire
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.requests.replica import NotHere, machine_of
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.state.rows import KEY_AT, NUMBER
+from multiraft.ranges.upkeep.due_items import DueItems, Sweep
 from multiraft.types import GroupId
 
 SWEEP_KEYS: Final = 500
@@ -33,39 +33,41 @@ TOKEN_SCANS: Final = 8
 FIRST_TURNS: Final = 8
 LATER_TURNS: Final = 2
 
-Job = Callable[[Group, int], Awaitable[None]]
-
 
 class Expiry:
     def __init__(self, sender: Sender, machines: RangeMachines) -> None:
         self._sender, self._machines = sender, machines
         self._host, self._tasks = sender.host, sender.tasks
-        self._running: set[tuple[GroupId, Job]] = set()
+        self._due = DueItems(self._tasks)
+        self._with_tokens: set[GroupId] = set()
+        """Ranges whose idempotency keys are being deleted."""
         self._first, self._later = trio.CapacityLimiter(FIRST_TURNS), trio.CapacityLimiter(LATER_TURNS)
 
     def start_due(self) -> None:
-        now = self._host.now_ms()
+        now, rounds = self._host.now_ms(), defaultdict[int, list[Sweep]](list)
         for group_id, machine in [*self._machines.expiring.items()]:
             keys = machine.keys
-            if keys.mixed and keys.next_moment <= now:
-                self._start(group_id, self._expire_items)
-            if keys.side is not NO_PARTS and keys.next_token_expiry <= now:
-                self._start(group_id, self._expire_tokens)
+            has_items = keys.mixed and keys.next_moment <= now and not machine.is_swept
+            has_tokens = keys.side is not NO_PARTS and keys.next_token_expiry <= now
+            group = self._host.groups.get(group_id) if has_items or has_tokens else None
+            if group is None or not leads(group):
+                continue
+            if has_items:
+                rounds[keys.parts.spaces[0].number].append(self._due.open(group, machine, now))
+            if has_tokens and group_id not in self._with_tokens:
+                self._with_tokens.add(group_id)
+                self._tasks.start(self._run, self._expire_tokens, group)
+        for sweeps in rounds.values():
+            sweeps.sort(key=lambda each: each.earliest)
+            self._tasks.start(self._run, self._expire_items, *sweeps)
 
-    def _start(self, group_id: GroupId, job: Job) -> None:
-        group = self._host.groups.get(group_id)
-        if group is not None and leads(group) and (group_id, job) not in self._running:
-            self._running.add((group_id, job))
-            self._tasks.start(self._run, group, job)
-
-    async def _run(self, group: Group, job: Job) -> None:
+    async def _run(self, job: Callable[..., Awaitable[None]], *arguments: object) -> None:
         try:
             await self._first.acquire()
             with suppress(MultiraftError, NotHere):  # the next round, or the next leader, continues
-                await job(group, self._host.now_ms())
+                await job(*arguments)
         finally:
             self._end_turn()
-            self._running.remove((group.id, job))
 
     def _end_turn(self) -> None:
         for turns in (self._first, self._later):
@@ -76,27 +78,34 @@ class Expiry:
         self._end_turn()
         await self._later.acquire()
 
-    async def _expire_items(self, group: Group, now: int) -> None:
-        keys = machine_of(group).keys
-        # Start where the last round ended: there can be thousands of deleted rows before.
-        rows = keys.parts.by_moment(keys.rows.iterate, keys.next_moment)
-        earliest, keys.next_moment = keys.next_moment, TIME_MAX  # a write meanwhile lowers it again
+    async def _expire_items(self, sweep: Sweep, *siblings: Sweep) -> None:
+        """`siblings` share its index. Those for which its first read finds nothing then need no task."""
         try:
-            while some := await self._tasks.in_thread(lambda: [row for row, _ in islice(rows, SWEEP_KEYS)]):
-                due = [
-                    row[KEY_AT + NUMBER.size :] for row in some if NUMBER.unpack_from(row, KEY_AT)[0] <= now
-                ]
-                await self._sender.replicas.sweep(group, now, due)
-                if len(due) < len(some):
-                    earliest = NUMBER.unpack_from(some[len(due)], KEY_AT)[0]
+            try:
+                await self._due.fill(sweep, SWEEP_KEYS)
+            finally:
+                for each in siblings:
+                    if each.is_done():
+                        self._due.close(each)
+                    else:
+                        self._tasks.start(self._run, self._expire_items, each)
+            while True:
+                await self._sender.replicas.sweep(sweep.group, sweep.now, sweep.keys[:SWEEP_KEYS])
+                self._due.drop(sweep, SWEEP_KEYS)
+                if sweep.is_done() or sweep.is_stale():
                     return
-                if len(some) == SWEEP_KEYS:
-                    await self._next_turn()
-            earliest = TIME_MAX
+                await self._next_turn()
+                await self._due.fill(sweep, SWEEP_KEYS)
         finally:
-            keys.next_moment = min(keys.next_moment, earliest)
+            self._due.close(sweep)
 
-    async def _expire_tokens(self, group: Group, now: int) -> None:
+    async def _expire_tokens(self, group: Group) -> None:
+        try:
+            await self._delete_tokens(group, self._host.now_ms())
+        finally:
+            self._with_tokens.remove(group.id)
+
+    async def _delete_tokens(self, group: Group, now: int) -> None:
         machine = machine_of(group)
         keys, earliest = machine.keys, TIME_MAX
         rows = keys.side.by_anchor(keys.rows.iterate)
