@@ -6,16 +6,19 @@ on every host, however the ranges change.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
+import attrs
 import trio
 
 from multiraft.cluster.routing.range_map import Range
 from multiraft.engine.groups.group import Group
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown
 from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.machine.machine import ALL_KEYS, RangeMachine
 from multiraft.ranges.model.commands import (
     Clear,
     Write,
@@ -38,10 +41,36 @@ FOREIGN_LEAST: Final = 4 * NAMES_LEAST
 """Keys of other ranges in the same space that one step passes over, unless it is asked for more."""
 RETRY_S: Final = 0.01
 
+Names = tuple[int, list[Row]]
+"""The next cursor, and checksums with their keys."""
+
+
+@attrs.define(eq=False)
+class _Step:
+    """One range's part of a step of a listing."""
+
+    pinned: Keyspace
+    now: int
+    found: list[Row] = attrs.Factory(list)
+    seen: int = 0
+    """Its keys that were looked at."""
+    rejected: Rejected | None = None
+    following: int | None = None
+    """The next cursor, once it has been read."""
+
+    def result(self) -> Names:
+        if self.rejected is not None:
+            raise self.rejected
+        assert self.following is not None
+        return self.following, self.found
+
 
 class Listing:
     def __init__(self, sender: Sender) -> None:
         self._sender, self._router, self._replicas = sender, sender.router, sender.replicas
+        self._reading = trio.Lock()
+        self._waiting: dict[_Step, tuple[RangeMachine, Sequence[Any]]] = {}
+        """Steps in shared spaces that wait for `_reading`, oldest first, with their arguments."""
         self._replicas.register(NAMES, self._serve_names)
         self._replicas.register(COUNT, self._serve_count)
 
@@ -64,13 +93,43 @@ class Listing:
         while True:
             machine = self._replicas.machine(group, key)
             span = self._replicas.span(group)
+            pinned = machine.keys.pinned()
             try:
-                found = await self._sender.tasks.in_thread(
-                    partial(_names, machine.keys.pinned(), now, *arguments), group.id
-                )
-                return dumps([found, [group.id, span.start, span.end]])
+                if pinned.parts.shared and pinned.space is not None:
+                    found = await self._read_together(_Step(pinned, now), machine, arguments)
+                else:
+                    found = await self._sender.tasks.in_thread(
+                        partial(_names, pinned, now, *arguments), group.id
+                    )
+                if found is not None:
+                    return dumps([found, [group.id, span.start, span.end]])
             except Rejected as rejected:
                 await self._replicas.sweep(group, now, rejected.detail)
+
+    async def _read_together(
+        self, step: _Step, machine: RangeMachine, arguments: Sequence[Any]
+    ) -> Names | None:
+        """All ranges are asked at once. One pass serves those of a space, or each would read all its rows.
+
+        Returns None if the range has changed meanwhile, or the request that took this one along has failed.
+        """
+        self._waiting[step] = machine, arguments
+        try:
+            async with self._reading:
+                if step in self._waiting and (steps := self._take_alike(step.pinned, arguments)):
+                    await self._sender.tasks.in_thread(partial(_read_steps, steps, *arguments), machine.group)
+        finally:
+            self._waiting.pop(step, None)
+        return None if step.following is None else step.result()
+
+    def _take_alike(self, pinned: Keyspace, arguments: Sequence[Any]) -> list[_Step]:
+        steps: dict[RangeMachine, _Step] = {}
+        for each, (machine, asked) in [*self._waiting.items()]:
+            is_alike = each.pinned.space == pinned.space and asked == arguments
+            if is_alike and machine not in steps and machine.keys.parts is each.pinned.parts:
+                steps[machine] = each
+                del self._waiting[each]
+        return [*steps.values()]
 
     def _ranges(self) -> list[Range]:
         return [range_ for range_, _, _ in self._router.ranges.cut(b"", None)]
@@ -148,23 +207,55 @@ class Listing:
         return end
 
 
-def _names(keys: Keyspace, now: int, start: int, count: int | None, tag: int | None) -> tuple[int, list[Row]]:
-    """The next cursor, and checksums with their keys. Keys with the same checksum stay together."""
-    found: list[Row] = []
-    if keys.counted and not keys.count:
-        return SUMS, found
-    last, own, foreign = b"", 0, 0
-    for checksum, key in keys.parts.sample(keys.rows.iterate, start):
-        if count is not None and (own >= count or FOREIGN_LEAST <= foreign >= count) and checksum != last:
-            return int.from_bytes(checksum), found
+def _read_steps(steps: Sequence[_Step], start: int, count: int | None, tag: int | None) -> None:
+    """Read about `count` keys for each range. Keys with the same checksum stay together.
+
+    Several ranges must have one space. Its rows are read as the last of them has pinned them.
+    """
+    for each in steps:
+        if each.pinned.counted and not each.pinned.count:
+            each.following = SUMS
+    index = steps[-1].pinned
+    steps = sorted((each for each in steps if each.following is None), key=_first_key)
+    if not steps:
+        return
+    starts, is_alone = [*map(_first_key, steps)], len(steps) == 1
+    parts = steps[0].pinned.parts if is_alone else index.parts.having(None)
+    count = count or SUMS
+    own_max, seen_max = min(count * len(steps), max(count, FOREIGN_LEAST)), max(count, NAMES_LEAST)
+    following, last, own, foreign, is_full = SUMS, b"", 0, 0, False
+    for checksum, key in parts.sample(index.rows.iterate, start):
+        if (is_full or FOREIGN_LEAST <= foreign >= count) and checksum != last:
+            following = int.from_bytes(checksum)
+            break
         last = checksum
-        if key is None:
+        step = steps[bisect_right(starts, key or b"") - 1]
+        if key is None or not (is_alone or key in (step.pinned.parts.keys or ALL_KEYS)):
             foreign += 1
             continue
-        own += 1
-        if keys.mixed or tag:
-            item = keys.load(key, now)
-            if item.value is None or tag not in (None, item.tag):
-                continue
-        found.append((checksum, key))
-    return SUMS, found
+        own, step.seen = own + 1, step.seen + 1
+        is_full |= own >= own_max or step.seen >= seen_max
+        if _is_listed(step, key, tag):
+            step.found.append((checksum, key))
+    for each in steps:
+        each.following = following
+
+
+def _first_key(step: _Step) -> bytes:
+    return (step.pinned.parts.keys or ALL_KEYS).start
+
+
+def _is_listed(step: _Step, key: bytes, tag: int | None) -> bool:
+    if not (step.pinned.mixed or tag):
+        return True
+    try:
+        item = step.pinned.load(key, step.now)
+    except Rejected as rejected:
+        step.rejected = step.rejected or rejected
+        return False
+    return item.value is not None and tag in (None, item.tag)
+
+
+def _names(keys: Keyspace, now: int, start: int, count: int | None, tag: int | None) -> Names:
+    _read_steps([step := _Step(keys, now)], start, count, tag)
+    return step.result()
