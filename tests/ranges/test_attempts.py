@@ -10,7 +10,7 @@ from multiraft import MultiraftError, OutcomeUnknown
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.later import Later
 from multiraft.ranges import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict, function
-from multiraft.ranges.machine import keyspace
+from multiraft.ranges.machine import expiry
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX
 from multiraft.ranges.requests import queue
 from multiraft.ranges.requests.proposer import Proposer
@@ -162,7 +162,7 @@ async def test_reads_that_need_several_entries_are_all_checked(fleet, monkeypatc
 @simulated
 async def test_a_lock_on_a_span_revives_none_of_many_expired_items(fleet, monkeypatch):
     monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0)
-    monkeypatch.setattr(keyspace, "PURGE_KEYS", 2)
+    monkeypatch.setattr(expiry, "PURGE_KEYS", 2)
     db = await start(fleet)
     await db.batch([(lease, b"%d" % number, b"", 1) for number in range(7)])
     await trio.sleep(0.002)

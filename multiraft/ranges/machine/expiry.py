@@ -6,21 +6,82 @@ expiry is like a write that waits for the lock, and all other requests for the i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from bisect import insort
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from heapq import nsmallest
 from itertools import islice
+from typing import Final
 
 from multiraft.ranges.machine.keyspace import PURGE_KEYS, Keyspace
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import KEYS_MAX, TIME_MAX
 from multiraft.ranges.model.locks import Footprint, Lock
-from multiraft.ranges.model.spans import Span, within
+from multiraft.ranges.model.spans import EVERYTHING, Span, within
 from multiraft.ranges.model.timing import Timing
-from multiraft.ranges.state.rows import KEY_AT, NUMBER
+from multiraft.ranges.state.rows import Head
+from multiraft.span_map import SpanMap
+
+SORTED_MAX: Final = KEYS_MAX + 1
+"""Items that `_due` puts in order at a time. Its callers seldom need more."""
+
+Due = tuple[int, bytes]
+"""An item's expiry and key."""
 
 
-def _index(keys: Keyspace, first: int, last: int) -> Iterator[tuple[int, bytes]]:
-    for row, _ in keys.parts.by_moment(keys.rows.iterate, first, last + 1):
-        yield NUMBER.unpack_from(row, KEY_AT)[0], row[KEY_AT + NUMBER.size :]
+def _heads(keys: Keyspace, spans: Iterable[Span]) -> Iterator[tuple[bytes, Head]]:
+    """Each item of these spans once, although they may overlap."""
+    covered = SpanMap(False, ((start, end, True) for start, end in spans))
+    for start, end, is_covered in covered.pieces():
+        if is_covered:
+            yield from keys.heads(start, end)
+
+
+def _due(
+    keys: Keyspace, spans: Sequence[Span], first: int, last: int, wanted: Callable[[int, bytes], bool]
+) -> Iterator[Due]:
+    """The wanted items of some spans that expire from `first` to `last`, in that order.
+
+    The expiry index can have any number of other ranges' rows. For each of those this also reads one item
+    of the spans, and if the items end first, they give the rest of the answer. So the cost is bounded by the
+    range's own keys, and the answer is the same on every replica.
+    """
+
+    def from_items() -> Iterator[Due | None]:
+        for key, head in _heads(keys, spans):
+            is_due = max(first, 1) <= head.expires <= last and wanted(head.expires, key)
+            yield (head.expires, key) if is_due else None
+
+    items, found, reached = from_items(), list[Due](), (0, b"")
+    for indexed in keys.parts.expiries(keys.rows.iterate, first, last + 1):
+        if indexed is not None:
+            reached = indexed
+            if any(within(indexed[1], *span) for span in spans) and wanted(*indexed):
+                yield indexed
+        elif not (read := [*islice(items, 1)]):
+            break
+        elif read[0] is not None:
+            insort(found, read[0])
+            del found[SORTED_MAX:]
+    else:
+        return
+    yield from (each for each in found if each > reached)
+    while len(found) == SORTED_MAX:
+        reached = max(reached, found[-1])
+        found = nsmallest(SORTED_MAX, filter(reached.__lt__, filter(None, from_items())))
+        yield from found
+
+
+def _spans(footprint: Footprint) -> list[Span]:
+    return [(start, end) for start, end, _ in footprint.spans]
+
+
+def purge(keys: Keyspace, footprint: Footprint | None = None) -> bool:
+    """Delete some expired items of a footprint's spans, or of all keys. Returns whether none is left."""
+    spans = [EVERYTHING] if footprint is None else _spans(footprint)
+    found = [*islice(_due(keys, spans, 0, keys.time, lambda _, key: not keys.is_locked(key)), PURGE_KEYS)]
+    for _, key in found:
+        keys.delete(key)
+    return len(found) < PURGE_KEYS
 
 
 def _overdue(keys: Keyspace, footprint: Footprint, time: int) -> Iterator[tuple[int, bytes]]:
@@ -28,9 +89,14 @@ def _overdue(keys: Keyspace, footprint: Footprint, time: int) -> Iterator[tuple[
     for key in footprint.points:
         if keys.is_locked(key) and (head := keys.head(key)) is not None and 0 < head.expires <= time:
             yield head.expires, key
-    for expires, key in _index(keys, 0, time) if footprint.spans else ():
-        if key not in footprint.points and key in footprint and keys.is_locked(key):
-            yield expires, key
+    if footprint.spans:
+        yield from _due(
+            keys,
+            _spans(footprint),
+            0,
+            time,
+            lambda _, key: key not in footprint.points and keys.is_locked(key),
+        )
 
 
 def delaying_expiry(
@@ -69,15 +135,25 @@ def next_expiry(keys: Keyspace, footprint: Footprint) -> int:
         if (head := keys.head(key)) is not None and head.expires and not keys.has_expired(key, head.expires):
             earliest = min(earliest, head.expires)
     for start, end, _ in footprint.spans:
-        # Either the span or the expiry index gives the answer, so the shorter one ends the search.
-        both = zip(_index(keys, 0, earliest), keys.heads(start, end), strict=False)
-        for steps, ((expires, indexed), (key, head)) in enumerate(both):
-            if head.expires and not keys.has_expired(key, head.expires):
-                earliest = min(earliest, head.expires)
+        index = keys.parts.expiries(keys.rows.iterate, 0, earliest + 1)
+        earliest = _next_in_span(keys, (start, end), earliest, index)
+    return earliest
+
+
+def _next_in_span(keys: Keyspace, span: Span, latest: int, index: Iterator[Due | None]) -> int:
+    """Either the span or the expiry index gives the answer, so the shorter one ends the search."""
+    earliest, has_foreign = latest, False
+    for steps, (indexed, (key, head)) in enumerate(zip(index, keys.heads(*span), strict=False)):
+        has_foreign |= indexed is None
+        if steps >= KEYS_MAX and has_foreign:  # where it gives up must not depend on other ranges' rows
+            return _next_in_span(keys, span, latest, _due(keys, [EVERYTHING], 0, latest, lambda *_: True))
+        if head.expires and not keys.has_expired(key, head.expires):
+            earliest = min(earliest, head.expires)
+        if indexed is not None:
+            expires, key = indexed
             gives_up = steps >= KEYS_MAX and expires > keys.time
-            if gives_up or (within(indexed, start, end) and not keys.has_expired(indexed, expires)):
-                earliest = min(earliest, expires)
-                break
+            if gives_up or (within(key, *span) and not keys.has_expired(key, expires)):
+                return min(earliest, expires)
     return earliest
 
 
@@ -85,8 +161,7 @@ def shows_expired(pinned: Keyspace, time: int, span: Span) -> bool:
     """Whether a span has an item that is due by `time`, but is kept by the range's time or by a lock."""
     first = 0 if pinned._pinned_locks else pinned.time + 1
     return first <= time and any(
-        within(key, *span) and not pinned.has_expired(key, expires)
-        for expires, key in _index(pinned, first, time)
+        _due(pinned, [span], first, time, lambda expires, key: not pinned.has_expired(key, expires))
     )
 
 
@@ -107,8 +182,10 @@ def report(keys: Keyspace, items: Collection[Item], timing: Timing, checked: Foo
     """Whether a read has used its time, and whether that time is outdated for its items or spans."""
     outdated = is_outdated(keys, items, timing, keys.time)
     if checked.spans and keys.mixed and not timing.held and keys.time > timing.time:
-        expired = (key for _, key in _index(keys, timing.time + 1, keys.time))
-        outdated |= any(key in checked for key in expired)
+        since = timing.time + 1
+        heads = filter(None, map(keys.head, checked.points))
+        outdated |= any(since <= head.expires <= keys.time for head in heads)
+        outdated |= any(_due(keys, _spans(checked), since, keys.time, lambda *_: True))
         outdated |= keys.last_expired > timing.time and any(
             keys.expired is None or keys.expired.may_have(start, end, timing.time)
             for start, end, _ in checked.spans
