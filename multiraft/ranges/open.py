@@ -38,6 +38,7 @@ from multiraft.ranges.state.watched import WatchedStore
 from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
+from multiraft.ranges.upkeep.repacking import Repacking
 from multiraft.ranges.upkeep.switch import Switch
 from multiraft.runtime.threads import require_trio, run_in_thread
 from multiraft.units import setting_value
@@ -178,6 +179,7 @@ async def running(
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
         nursery.start_soon(housekeeping.watch_history)
+        nursery.start_soon(Repacking(sender, machines).run)
         nursery.start_soon(housekeeping.watch_disk)
         nursery.start_soon(sender.counts.run, machines)
         nursery.start_soon((switch := Switch(replicas, peers, machines)).run)

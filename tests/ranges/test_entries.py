@@ -48,7 +48,7 @@ def test_logs_of_a_release_replay_to_the_same_results_and_state(machines):
             assert found == expected, command
             assert c.encode(command) == data
             kinds.add(type(command))
-    assert kinds == apply.KINDS.keys() - {c.Recover, c.Forget}
+    assert kinds == apply.KINDS.keys() - {c.Recover, c.Forget, c.Repack}
 
 
 def damaged(value, random):

@@ -119,14 +119,9 @@ class Housekeeping:
             now, due = self._host.now_ms(), []
             for group_id, machine in [*self._machines.retaining.items()]:
                 history = machine.keys.history
-                if history is None or not history.segments:
+                if history is None or not history.has_due(now):
                     continue
-                group = self._host.groups.get(group_id)
-                if (
-                    group is not None
-                    and leads(group)
-                    and any(history.is_due(s, now) for s in history.segments)
-                ):
+                if (group := self._host.groups.get(group_id)) is not None and leads(group):
                     due.append(machine)
             if due:
                 await gather(self._trim_history, due)
