@@ -47,8 +47,9 @@ class Disturbed:
     def owner(self, key):
         return next(each for each in self.ranges if key in each.span)
 
-    def apply(self, machine, command):
-        return machine.apply([Entry(machine.seen + self.mark - machine.mark, 1, c.encode(command))])[0]
+    def apply(self, machine, command, format_=c.FORMAT):
+        data = c.encode(command, format_)
+        return machine.apply([Entry(machine.seen + self.mark - machine.mark, 1, data)])[0]
 
     def state(self):
         self.machines.state.cleaner._add((cleaned := Event()).set)
