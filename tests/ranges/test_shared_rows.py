@@ -91,7 +91,7 @@ def test_a_repack_keeps_every_change_however_late_and_often_it_is_applied(tmp_pa
                 twin = host.machine(next(host.numbers), owner.span)
                 twin.restore([*owner.snapshot()])
                 for each in (owner, twin):
-                    assert host.apply(each, entry, c.FORMAT_EFFECTS) is None
+                    assert host.apply(each, entry, c.FORMAT_EFFECTS) == owner.span.end
                 assert [*twin.canonical_state()] == [*owner.canonical_state()]
                 twin.discard_unsynced()
                 assert changes(host) == before

@@ -138,6 +138,7 @@ class Repacking:
 
     async def _repack(self, group: Group) -> None:
         machine, now = machine_of(group), self._host.now_ms()
+        span = machine.span
         if (history := machine.keys.history) is None:
             return
         plan = Plan(machine.keys, history, now, group.largest_proposal)
@@ -145,8 +146,10 @@ class Repacking:
         history.is_cut = False
         try:
             while (segments := await self._sender.tasks.in_thread(following)) is not None:
-                if segments:
-                    await self._sender.proposer.repeatable(Repack(machine.span.start, now, segments))
+                # Also in ranges that have split off since, or one that splits all the time would never gain.
+                key = span.start if segments else None
+                while key is not None and key in span:
+                    key = await self._sender.proposer.repeatable(Repack(key, now, segments))
         except MultiraftError:
             history.is_cut = True
             raise
