@@ -25,10 +25,12 @@ from multiraft.ranges.machine.history import History, Name, Segment, by_space, r
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.commands import Repack
+from multiraft.ranges.model.limits import key_before
 from multiraft.ranges.requests.replica import machine_of
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
 from multiraft.span_map import SpanMap
+from multiraft.types import KeyRange
 
 INTERVAL_S: Final = 1.0
 RANGES_MAX: Final = 4
@@ -112,27 +114,28 @@ class Plan:
 class Repacking:
     def __init__(self, sender: Sender, machines: RangeMachines) -> None:
         self._sender, self._host, self._machines = sender, sender.host, machines
-        self._turns = trio.CapacityLimiter(RANGES_MAX)
 
     async def run(self) -> None:
         while True:
             await trio.sleep(INTERVAL_S)
-            groups = [
-                group
+            found = [
+                (len(history.segments), group_id, group)
                 for group_id, machine in [*self._machines.retaining.items()]
-                if machine.keys.history is not None and machine.keys.history.is_cut
+                if (history := machine.keys.history) is not None and history.is_cut
                 if (group := self._host.groups.get(group_id)) is not None and leads(group)
             ]
-            if groups and self._may_propose():
-                await gather(self._in_turn, groups)
+            if found and self._may_propose():
+                # The one with the most segments goes first, before its next split copies them.
+                groups = iter([group for _, _, group in sorted(found, reverse=True)])
+                await gather(self._work, [groups] * RANGES_MAX)
 
     def _may_propose(self) -> bool:
         """A host of an earlier release would stop at the entry."""
         is_known = self._sender.peers.current and self._host.upper.engine.are_all_upgraded()
         return is_known and self._host.disk_full is None
 
-    async def _in_turn(self, group: Group) -> None:
-        async with self._turns:
+    async def _work(self, groups: Iterator[Group]) -> None:
+        for group in groups:
             with suppress(MultiraftError):  # the next round, or the next leader, continues
                 await self._repack(group)
 
@@ -146,11 +149,16 @@ class Repacking:
         history.is_cut = False
         try:
             while (segments := await self._sender.tasks.in_thread(following)) is not None:
-                # Also in ranges that have split off since, or one that splits all the time would never gain.
-                key = span.start if segments else None
-                while key is not None and key in span:
-                    key = await self._sender.proposer.repeatable(Repack(key, now, segments))
+                if segments:
+                    await self._propose(span, now, segments)
         except MultiraftError:
             history.is_cut = True
             raise
         history.large = plan.large
+
+    async def _propose(self, span: KeyRange, now: int, segments: Sequence[Any]) -> None:
+        """With ascending keys the last range may split all the time, and no round of its own would reach it."""
+        propose = self._sender.proposer.repeatable
+        end = await propose(Repack(span.start, now, segments))
+        if end is not None and end in span:
+            await propose(Repack(key_before(span.end), now, segments))
