@@ -157,7 +157,7 @@ class Repacking:
         history.large = plan.large
 
     async def _propose(self, span: KeyRange, now: int, segments: Sequence[Any]) -> None:
-        """With ascending keys the last range may split all the time, and no round of its own would reach it."""
+        """With ascending keys the last range may split before each entry arrives, so it gets one too."""
         propose = self._sender.proposer.repeatable
         end = await propose(Repack(span.start, now, segments))
         if end is not None and end in span:
