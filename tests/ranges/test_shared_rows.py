@@ -12,7 +12,8 @@ from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import within
-from multiraft.ranges.state.rows import KEY_AT, NUMBER
+from multiraft.ranges.state import parts
+from multiraft.ranges.state.rows import KEY_AT, NUMBER, Head
 from multiraft.ranges.upkeep.repacking import Plan
 from multiraft.types import KeyRange
 from tests.ranges.replay import KEYS, open_machines, replay
@@ -36,6 +37,8 @@ def write(host, key, *calls):
 def test_expiries_are_found_alike_whatever_else_is_in_the_index(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(expiry, "KEYS_MAX", 5)
     monkeypatch.setattr(expiry, "SORTED_MAX", 3)
+    monkeypatch.setattr(parts, "FOREIGN_SINGLY", 4)
+    monkeypatch.setattr(parts, "FOREIGN_STEP", 1 + seed % 3)
     random, names = Random(seed), [b"a%02d" % number for number in range(30)]
     with closing(Disturbed(tmp_path, random)) as host:
         for key in names + [b"b%03d" % number for number in range(40 * seed)]:
@@ -57,6 +60,19 @@ def test_expiries_are_found_alike_whatever_else_is_in_the_index(tmp_path, monkey
             shared.keys.time = alone.keys.time = first // 3
             footprint = Footprint(spans=[(*span, False) for span in spans])
             assert expiry.next_expiry(shared.keys, footprint) == expiry.next_expiry(alone.keys, footprint)
+
+
+def test_a_long_span_is_not_read_in_step_with_the_sessions_of_other_ranges(tmp_path, monkeypatch):
+    monkeypatch.setattr(parts, "FOREIGN_SINGLY", 10)
+    with closing(Disturbed(tmp_path, Random(1))) as host:
+        for number in range(320):
+            write(host, key := b"a%03d" % number, (".put", key, b""))
+            write(host, key := b"b%03d" % number, (".put", key, b""), ("set", key, "expires_ms", 99))
+        host._split(shared := host.ranges[0], host.machine(50, KeyRange(b"b", b"x")), b"b")
+        read, decode = [], Head.decode
+        monkeypatch.setattr(Head, "decode", lambda row: read.append(row) or decode(row))
+        assert expiry.next_expiry(shared.keys, Footprint(spans=[(b"a", b"b", False)])) == TIME_MAX
+        assert 0 < len(read) <= 30
 
 
 def changes(host):

@@ -41,8 +41,8 @@ def _due(
 ) -> Iterator[Due]:
     """The wanted items of some spans that expire from `first` to `last`, in that order.
 
-    The expiry index can have any number of other ranges' rows. For each of those this also reads one item
-    of the spans, and if the items end first, they give the rest of the answer. So the cost is bounded by the
+    The expiry index can have any number of other ranges' rows. While it passes those, this also reads the
+    spans' items, and if the items end first, they give the rest of the answer. So the cost is bounded by the
     range's own keys, and the answer is the same on every replica.
     """
 

@@ -34,6 +34,10 @@ NOWHERE: Final = Space.of((1 << 64) - 2)
 
 SORTED_MAX: Final = 100_000
 """Keys whose sums are put in order in memory, some 20 MB."""
+FOREIGN_SINGLY: Final = 1000
+FOREIGN_STEP: Final = 16
+"""After so many rows of other groups, `expiries` reports only one in so many. Its callers read an item for
+each report, which costs several times as much as a row of the index."""
 
 
 @attrs.frozen
@@ -139,10 +143,13 @@ class Parts:
         return self._merged(self._moments(iterate, start, end), KEY_AT + NUMBER.size)
 
     def expiries(self, iterate: Iterate, start: int, end: int) -> Iterator[tuple[int, bytes] | None]:
-        """Moments and keys of the "x" table, and None for each row of another group."""
-        at = KEY_AT + NUMBER.size
+        """Moments and keys of the "x" table, and None for rows of other groups (`FOREIGN_SINGLY`)."""
+        at, foreign = KEY_AT + NUMBER.size, 0
         for row, _ in merge(*self._moments(iterate, start, end), key=_place):
-            yield (NUMBER.unpack_from(row, KEY_AT)[0], row[at:]) if self.has(row, row[at:]) else None
+            if self.has(row, row[at:]):
+                yield NUMBER.unpack_from(row, KEY_AT)[0], row[at:]
+            elif (foreign := foreign + 1) <= FOREIGN_SINGLY or not foreign % FOREIGN_STEP:
+                yield None
 
     def _moments(self, iterate: Iterate, start: int, end: int) -> list[Iterator[Row]]:
         first, last = NUMBER.pack(start), NUMBER.pack(end)
