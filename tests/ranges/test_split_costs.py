@@ -295,6 +295,21 @@ async def test_a_split_rewrites_no_large_segment_and_reads_little_of_it(fleet, m
 
 
 @simulated
+async def test_later_splits_do_not_read_a_long_segment_again(fleet, monkeypatch):
+    monkeypatch.setattr(repacking, "SMALL_BYTES", 1000)
+    monkeypatch.setattr(repacking, "STEP_ROWS", 10)
+    (host,) = await fleet.start(1)
+    db, read = host.server, count_rows(monkeypatch)
+    await start_feed(db)
+    for at in range(0, ITEMS, 50):
+        await db.put_many(dict.fromkeys(KEYS[at : at + 50], b""))
+        await reshape(db.cluster.split, KEYS[at + 25])
+        await trio.sleep(2)
+    assert read["z"] <= 4 * ITEMS
+    assert max(len(each.segments) for each in histories(db)) <= 2
+
+
+@simulated
 async def test_frequent_splits_keep_no_change_beyond_its_time(fleet):
     (host,) = await fleet.start(1)
     db = host.server

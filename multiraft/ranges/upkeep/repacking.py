@@ -44,8 +44,6 @@ ROW_BYTES: Final = 64
 """Counted for each change and segment, besides its keys and values."""
 STEP_ROWS: Final = 2000
 """Rows that one job of a thread reads."""
-ROWS_MAX: Final = 1_000_000
-"""The pieces of a space with more rows count as large."""
 
 
 @attrs.define
@@ -91,7 +89,10 @@ class Plan:
             yield entry
 
     def _read(self, segments: Sequence[Segment]) -> Generator[list[Any], None, tuple[list[_Piece], int]]:
-        """Returns the small ones among the segments of one space, and the number of rows there."""
+        """Returns the small ones among the segments of one space, and the number of rows there.
+
+        It never gives up early: a piece without changes would stay, and be read again after each split.
+        """
         pieces = [_Piece(each, ROW_BYTES + len(each.start) + len(each.end or b"")) for each in segments]
         owners = SpanMap(0, ((each.start, each.end, at) for at, each in enumerate(segments)))
         small, count, rows = pieces, 0, read_pieces(self._iterate, segments, 0)
@@ -103,7 +104,7 @@ class Plan:
                     piece.size += ROW_BYTES + len(key) + len(change)
                     if piece.size <= self._small_bytes:
                         piece.changes.append((position, key, change))
-            small = [each for each in pieces if each.size <= self._small_bytes and count <= ROWS_MAX]
+            small = [each for each in pieces if each.size <= self._small_bytes]
             if count < before + STEP_ROWS:
                 break
             yield []
