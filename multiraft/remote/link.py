@@ -4,7 +4,7 @@
 2. A request keeps its deadline when its caller leaves, so impatient callers also detect a hung host.
 3. Time is counted in ticks of a timer, so a client that was stalled itself does not blame its host.
 4. Pings that find the host ready extend deadlines, and so do results that needed a leader: the request waits
-   in a queue or for a lock, or runs a slow function.
+   in a queue or for a lock, or runs a slow function. While the host works on a long call, that has no limit.
 5. A request that cannot be repeated outlasts its deadline. Its link fails for new calls, but stays open.
 """
 
@@ -390,6 +390,9 @@ class Link:
             remote.failover.lost(self.host)
         elif hello.get("ready"):
             remote.failover.lost(self.host, is_lost=False)
+            for request in self._sent.values() if hello.get("working") else ():
+                if request.lane in (CALLS, READS):
+                    request.sent_at = self._now
             self._extend_deadlines()
         self._ask_for_hints(hello)
         self._flush_soon()

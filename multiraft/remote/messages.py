@@ -98,6 +98,7 @@ class Hello(TypedDict, total=False):
     proposal_bytes: int
     withdraws: bool
     peeks: bool
+    working: bool
 
 
 class Hint(Record):

@@ -76,13 +76,18 @@ class Connection:
         try:
             with self._scope:
                 async with trio.open_nursery() as self._nursery:
-                    for job in (self._read, self._write, self._watch):
+                    for job in (self._read, self._write):
                         self._nursery.start_soon(job)
+                    try:
+                        await self._watch()
+                    finally:
+                        # Before the nursery closes: a pass may follow that, and give a request its turn.
+                        self._is_closing = True
+                        for request in self._requests.values():
+                            request.listening = False
         finally:
             self._scope.cancel()
             self._writer.close()
-            for request in self._requests.values():
-                request.listening = False
             for session in [*self._sessions]:
                 session.cancel()
             self._drop(self._buffered)

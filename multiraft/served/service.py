@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import cached_property
 from math import inf
 from typing import Any, Final
 from urllib.parse import quote
@@ -33,6 +34,8 @@ from multiraft.served.routes import add_routes, refuse_other_clusters
 LOGGED_KEY_BYTES: Final = 200
 LAST_CALL_S: Final = QUIET_S + 0.25
 """For so long after a reply, a client's next proposal may arrive without a ping before it."""
+LONG_S: Final = 0.5
+MACHINE_REQUESTS: Final = (requests.Propose, requests.ProposeMany, requests.Query, requests.QueryPart)
 
 log = get_logger("multiraft")
 
@@ -65,6 +68,11 @@ class ClusterService(BaseService):
     decoder = Decoder(*COMMON, *requests.REQUESTS)
     _running, _answered_at = 0, -inf
 
+    @cached_property
+    def _began(self) -> dict[int, float]:
+        """When each of the running `MACHINE_REQUESTS` began, by its identity. The oldest is first."""
+        return {}
+
     def send_away(self) -> bool:
         """Refuse further requests. Returns whether closing a connection could still leave one in doubt.
 
@@ -81,6 +89,8 @@ class ClusterService(BaseService):
 
     async def run(self, request: Message, _owned: object = None, /) -> Any:
         self._running += 1
+        if isinstance(request, MACHINE_REQUESTS):
+            self._began[id(request)] = trio.current_time()
         try:
             return await self._run(request)
         except TypeError:
@@ -93,7 +103,16 @@ class ClusterService(BaseService):
         except Exception as error:  # of `query` or `check_proposal`, as it would come from another host
             raise MultiraftError(f"{type(error).__name__}: {error}") from None
         finally:
+            self._began.pop(id(request), None)
             self._running, self._answered_at = self._running - 1, trio.current_time()
+
+    def _is_working(self) -> bool:
+        """Whether a call is taking long, here or where it was forwarded to. Others may be waiting for it.
+
+        Nothing but a state machine keeps one for longer than `leader_wait_s`.
+        """
+        is_long = next(iter(self._began.values()), inf) + LONG_S <= trio.current_time()
+        return is_long and not self._host.upper.engine.has_hung_machine()
 
     async def _run(self, request: Message) -> Any:
         cluster = self._node.cluster
@@ -130,7 +149,8 @@ class ClusterService(BaseService):
                 except MultiraftError as error:  # no other host has it: the client begins anew
                     raise _final(error) from None
             case Greet():
-                return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
+                hello, most = await self._hello(), self._host.config.max_proposal_bytes
+                return hello | {"proposal_bytes": most, "working": self._is_working()}
             case Ping():
                 return None
         raise TypeError(UNKNOWN_REQUEST)

@@ -87,6 +87,32 @@ async def test_a_proposal_waits_for_the_timeout_or_its_connection(
         assert seconds - 0.1 < trio.current_time() - began < seconds + 1
 
 
+@WAYS
+@pytest.mark.parametrize("key", [None, "once"])
+@simulated
+async def test_a_call_waits_while_its_host_works_on_it(fleet, monkeypatch, is_hinted, key):
+    def seconds_for(request):
+        calls.append(request)
+        return 95 * isinstance(request, requests.Propose)
+
+    async with journal(fleet, monkeypatch, is_hinted) as (cluster, network, leader):
+        calls = []
+        delay(network.service(leader), monkeypatch, seconds_for)
+        assert await cluster.propose(b"k", b"long", idempotency_key=key) == b"long"
+        assert sum(isinstance(each, requests.Propose) for each in calls) == 1
+
+
+@simulated
+async def test_a_host_that_freezes_during_a_long_call_is_given_up_as_any_other(fleet, monkeypatch):
+    async with journal(fleet, monkeypatch, False) as (cluster, network, leader):
+        delay(network.service(leader), monkeypatch, lambda each: 500 * isinstance(each, requests.Propose))
+        fleet.world.after(60, lambda: network.held.setdefault(leader, []))
+        began = trio.current_time()
+        with pytest.raises(OutcomeUnknown):
+            await cluster.propose(b"k", b"long")
+        assert 85 < trio.current_time() - began < 91
+
+
 @simulated
 async def test_a_host_that_keeps_stalling_keeps_its_calls(fleet, monkeypatch):
     async with journal(fleet, monkeypatch, True) as (cluster, network, leader):

@@ -63,7 +63,7 @@ async def until(condition):
 
 @pytest.mark.full
 @pytest.mark.parametrize(("threads", "busy"), [(1, 1), (3, 2), (2, 2)])
-async def test_slow_groups_are_named_and_stall_the_host_only_if_no_thread_is_free(tmp_path, threads, busy):
+async def test_slow_groups_are_named_and_do_not_stall_the_host(tmp_path, threads, busy):
     gate = threading.Event()
     async with open_host(config(tmp_path, threads, stall_timeout_s=0.5), lambda _: Watched()) as host:
         groups = [await host.create_group(number + 1) for number in range(busy)]
@@ -78,9 +78,9 @@ async def test_slow_groups_are_named_and_stall_the_host_only_if_no_thread_is_fre
                     nursery.start_soon(group.snapshot)
                 await (await host.create_group(9)).propose(b"x")
                 await host.group(9).snapshot()
-                assert "state machine" not in str((await host.health()).stalled)
             else:
-                await until(lambda: host._scheduler.stalled)
+                await until(lambda: host._scheduler.stalls.occupied_s > 1)
+            assert "state machine" not in str((await host.health()).stalled)
             assert groups[0].machine.lock.locked()
             gate.set()
         await until(lambda: not host.slow_groups and not host._scheduler.stalled)

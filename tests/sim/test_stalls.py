@@ -3,6 +3,7 @@
 import attrs
 import pytest
 
+from multiraft.engine.groups.guard import Call
 from tests.sim.cluster import Cluster
 from tests.sim.plan import draw_plan
 from tests.sim.stage import Stage
@@ -29,6 +30,67 @@ def test_leadership_leaves_within_five_seconds_and_stays_away(what, lease):
     assert stage.term() == term
     stage.until(lambda: not leader.scheduler.stalled and not other.scheduler.stalled_peers, 15)
     stage.write(leader)
+
+
+def work(stage, host, hook, seconds):
+    """Its machines' thread is in a call of group 1. The simulated one would only begin that later."""
+    scheduler, call = host.scheduler, Call(1, hook)
+    host.work_stuck_until = stage.world.now + seconds
+    scheduler.apply_executor.submit(lambda: None, lambda *_: None)
+    scheduler.guard.running[call] = None
+    stage.world.after(seconds, lambda: scheduler.guard.running.pop(call))
+
+
+def stalls(stage, seconds):
+    return stage.world.run_until(
+        stage.world.now + seconds, lambda: any(each.scheduler.stalled for each in stage.hosts)
+    )
+
+
+@pytest.mark.parametrize("elsewhere_s", [1, 20, 95])
+def test_entries_that_take_long_on_all_replicas_are_no_stall(elsewhere_s):
+    stage = Stage(blocking=True)
+    leader, *others = stage.cast()
+    work(stage, leader, "apply", 95)
+    for other in others:
+        work(stage, other, "apply", elsewhere_s)
+    stage.cluster.clients.propose(leader, 1)
+    assert not stalls(stage, 100)
+
+
+@pytest.mark.parametrize("hook", ["apply", "sync"])
+def test_a_machine_that_hangs_on_one_host_is_a_stall(hook):
+    stage = Stage(blocking=True)
+    leader, _, _ = stage.cast()
+    stage.cluster.clients.propose(leader, 1)
+    leader.work_stuck_until = stage.world.now + 40
+    stage.run(0.1)
+    work(stage, leader, hook, 40)
+    assert stalls(stage, 3.2)
+    stage.until(lambda: not stage.leads(leader), 2)
+    stage.until(lambda: not leader.scheduler.stalled and not leader.scheduler.stalls.hung.groups, 45)
+
+
+def test_a_long_query_is_no_stall_and_other_hosts_lead_meanwhile():
+    stage = Stage(groups=6, blocking=True)
+    leader, _, _ = stage.cast()
+    stage.run(40)
+    work(stage, leader, "query", 60)
+    assert not stalls(stage, 6)
+    assert not leader.scheduler.leading
+    assert not stalls(stage, 60)
+
+
+@pytest.mark.parametrize("after_s", [0, 20])
+def test_a_disk_that_hangs_is_noticed_although_only_a_query_waits_for_it(after_s):
+    stage = Stage(blocking=True)
+    leader, _, _ = stage.cast()
+    stage.run(2)
+    work(stage, leader, "query", 60)
+    assert not stalls(stage, after_s)
+    leader.disk_stuck_until = stage.world.now + 30
+    assert stalls(stage, 4.2 if after_s else 3.6)
+    assert "check this host's disk" in leader.scheduler.stalled
 
 
 def test_slow_writes_are_no_stall():

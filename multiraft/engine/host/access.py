@@ -24,6 +24,10 @@ class EngineAccess:
         """Whether the event loop is at its limit, however little CPU time it gets."""
         return self._scheduler.slowness.is_late
 
+    def has_hung_machine(self) -> bool:
+        """Whether a state machine is stuck here with entries that another replica has applied quickly."""
+        return bool(self._scheduler.stalls.hung.groups)
+
     def unsent_answer_bytes(self) -> int:
         """The size of the answers to other hosts that wait for room on their links."""
         return self._calls.late_bytes

@@ -27,6 +27,7 @@ from multiraft.engine.liveness.readings import (
     BUSY_LATE_S,
     CPU,
     DISK,
+    FAR_BEHIND_S,
     LATE_S_MIN,
     STARVED_CPU,
     SYNC_S_MIN,
@@ -34,7 +35,7 @@ from multiraft.engine.liveness.readings import (
     applies_faster,
     faster_peers,
 )
-from multiraft.engine.liveness.stalls import transfer_targets
+from multiraft.engine.liveness.stalls import Stalls, transfer_targets
 from multiraft.engine.peers.questions import Questions
 from multiraft.engine.raft.core import RaftRole
 from multiraft.logs import get_logger
@@ -121,6 +122,7 @@ class Slowness:
         questions: Questions,
         balance: LeaderBalance,
         applies: Applies,
+        stalls: Stalls,
         syncs: Totals | None,
         cpu_clock: Callable[[], float],
     ) -> None:
@@ -130,7 +132,7 @@ class Slowness:
         self._sync, self._late = _Series(), _Series()
         self._starved = _Series()
         """The part of `_late` that state machines in the host's thread do not explain."""
-        self._applies, self._lag = applies, ApplyLag()
+        self._applies, self._stalls, self._lag = applies, stalls, ApplyLag()
         self._entry, self._apply_s = _Series(), 0.0
         self._apply_shares = deque([0.0] * SAMPLES, maxlen=SAMPLES)
         self._lags_s = deque([0.0] * SAMPLES, maxlen=SAMPLES)
@@ -210,10 +212,12 @@ class Slowness:
     def _measure_applies(self, now: float, elapsed_s: float) -> None:
         applies, costs = self._applies, self._host.tally.recent_apply_s
         before_s, self._apply_s = self._apply_s, applies.inline_s + applies.worker_s
-        self._apply_shares.append((self._apply_s - before_s) / elapsed_s)
+        # Those count only calls that have ended, and no queries. Long ones hold up the others just the same.
+        occupied_s = self._stalls.occupied_s
+        self._apply_shares.append(max(self._apply_s - before_s, min(occupied_s, elapsed_s)) / elapsed_s)
         self._entry.look(now, applies.entries, self._apply_s)
         lag_s, lagging = self._lag.look(now, applies.unapplied())
-        self._lags_s.append(lag_s)
+        self._lags_s.append(max(lag_s, occupied_s if occupied_s >= LOOK_S else 0.0))
         self._costliest = max(costs, key=costs.__getitem__, default=None) if lagging is None else lagging.id
         costs.clear()
 
@@ -232,6 +236,10 @@ class Slowness:
                 own = own._replace(lag_s=min(own.lag_s, LOOK_S))  # after a restart, only a higher cost counts
         # A peer that has worked off the same backlog a moment earlier is not faster.
         peers = {at: each._replace(lag_s=max(self._peer_lags_s[at])) for at, (each, _) in self._heard.items()}
+        if self._stalls.occupied_s >= self._host.config.stall_timeout_s:
+            # Nothing else runs here, so even a peer that has been idle does better.
+            own = own._replace(lag_s=max(self._lags_s[-1], FAR_BEHIND_S))
+            peers = {at: each._replace(entry_s=max(0.0, each.entry_s)) for at, each in peers.items()}
         faster = {at for at, each in peers.items() if applies_faster(each, own)}
         return faster if 2 * len(faster & compared) > len(compared) else set()
 

@@ -3,19 +3,25 @@
 A host with a hung disk still sends heartbeats, so no follower would ever start an election. Instead the host
 notices the stall itself, tells its peers, and transfers the groups that it leads. A transfer needs no local
 write: followers get the leader's entries from memory. Nothing here affects safety.
+
+A state machine may work on a call for any time, so that is no stall, even if no thread is left for others. It
+might be waiting for the disk, though. So the log is written meanwhile, which shows whether the disk responds,
+and other replicas say whether they needed as long (hung_applies.py).
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Mapping
+from functools import partial
 from math import inf
 from typing import Final, Protocol
 
 from multiraft.engine.groups.group import Group
-from multiraft.engine.groups.guard import SLOW_S
+from multiraft.engine.groups.guard import SLOW_S, WRITING
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.groups.succession import quickest
+from multiraft.engine.liveness.hung_applies import HungApplies
 from multiraft.engine.peers.questions import Questions
 from multiraft.engine.queues.log_batch import LogBatch
 from multiraft.engine.raft.core import RaftRole
@@ -35,6 +41,12 @@ CPU ticks late, and its writer thread had no chance to run either."""
 TRANSFERS_TICK_MAX: Final = 256
 MACHINE_CALL: Final = "a state machine call"
 POOL_CALLS: Final = "the state machine call on every thread"
+MACHINES: Final = (MACHINE_CALL, POOL_CALLS)
+DISK_HOOKS: Final = ("sync", WRITING)
+"""Calls that do nothing but write. So does the end of a shared store's `batch()`."""
+PROBE_PART: Final = 0.1
+PROBE_S: Final = 1.0
+"""Once no thread has been free for that part of `stall_timeout_s`, an idle log is written this often."""
 
 log = get_logger("multiraft")
 
@@ -64,11 +76,18 @@ class Stalls:
         self._progress: dict[str, object] = {}
         self._waited_s: dict[str, float] = {}
         self._ticked_at = self._slow_at = self._announce_at = -inf
+        self._probe_at = self._worked_at = -inf
+        self.hung = HungApplies(host, questions)
         self.slow: dict[GroupId, str] = {}
         """A warning for each group whose state machine is in a slow call."""
         self._round: list[Group] = []
         self._attempts: Counter[Group] = Counter()
         questions.hears[STALLED] = self._peer_stalled
+
+    @property
+    def occupied_s(self) -> float:
+        """For how long the same calls of state machines have left no thread for others."""
+        return max(self._waited_s.get(what, 0.0) for what in MACHINES)
 
     def tick(self, now: float) -> None:
         """Check for progress, and act on a stall."""
@@ -83,7 +102,9 @@ class Stalls:
             self._count_waiting(now)
         if self.slow or host.guard.running:
             self._name_slow_groups()
+        self.hung.tick(now)
         if self._waited_s or host.stalled:
+            self._probe_disk(now)
             self._update(now)
         if host.stalled:
             self._announce(now)
@@ -132,16 +153,33 @@ class Stalls:
             elif group is not None:
                 group.warnings.pop("slow", None)
 
+    def _probe_disk(self, now: float) -> None:
+        host = self._host
+        is_due = self.occupied_s >= PROBE_PART * host.config.stall_timeout_s and now >= self._probe_at
+        if is_due and not (self._log.under_way or host.disk_full):
+            self._probe_at = now + PROBE_S
+            group = next((each for each in host.groups.values() if each.failed is None), None)
+            if group is not None:
+                host.call_soon(partial(self._write_again, group))
+
+    def _write_again(self, group: Group) -> None:
+        if group.failed is None:
+            self._log.record_meta(group)
+
     def _reason(self, what: str) -> str:
         took = f"{what} took over {self._host.config.stall_timeout_s:g} s"
-        if what not in (MACHINE_CALL, POOL_CALLS) or not self.slow:
+        if what not in MACHINES or not self.slow:
             return f"storage is stalled: {took}; check this host's disk"
         groups = ", ".join(f"group {group}" for group in [*self.slow][:8])
         return f"state machines are stalled: {took} ({groups}); see machine_threads and stall_timeout_s"
 
     def _update(self, now: float) -> None:
         host, timeout_s = self._host, self._host.config.stall_timeout_s
-        for what, waited_s in self._waited_s.items():
+        if any(call.hook not in DISK_HOOKS for call in [*host.guard.running]):
+            self._worked_at = now
+        for what, whole_s in self._waited_s.items():
+            may_be_work = what in MACHINES and not self.hung.groups
+            waited_s = min(whole_s, now - self._worked_at) if may_be_work else whole_s
             if waited_s >= timeout_s / 2:
                 self._slow_at = now
             if waited_s >= timeout_s and not host.stalled:

@@ -166,7 +166,7 @@ class Scheduler(HostState):
         applied = self._applied = Applied(self, attachments, steps, removals, results, snapshots)
         self._applier = Applier(self, committed, access, changes, applied, splits)
         self.slowness = Slowness(
-            self, questions, balance, self._applier, environment.syncs, environment.cpu_clock
+            self, questions, balance, self._applier, self.stalls, environment.syncs, environment.cpu_clock
         )
         fast_path = FastPath(self, sender, log, committed, bindings, attachments, steps)
         requests = self._requests = Requests(
