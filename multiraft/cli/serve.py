@@ -29,6 +29,7 @@ from multiraft.kv.config import (
 from multiraft.logs import LEVELS, get_logger, log_to_stderr
 from multiraft.runtime.exception_groups import ungrouped
 from multiraft.runtime.poller import PollingClock
+from multiraft.runtime.rocksdb import require_rocksdb
 from multiraft.transport.visits import raise_file_limit
 
 HOST_OPTIONS: Final = ("listen", "advertise", "http", "http_advertise", "data_dir", "cluster_id")
@@ -193,6 +194,7 @@ def _application(wanted: ServeConfig) -> Any:
         from multiraft.engine.host.factory import load_factory
 
         return load_factory(wanted.machines, "kv.machines")
+    require_rocksdb()
     if not wanted.functions:
         return []
     from multiraft.kv.functions import load_functions

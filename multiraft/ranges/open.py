@@ -39,6 +39,7 @@ from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
 from multiraft.ranges.upkeep.switch import Switch
+from multiraft.runtime.rocksdb import require_rocksdb
 from multiraft.runtime.threads import require_trio, run_in_thread
 from multiraft.units import setting_value
 
@@ -80,11 +81,12 @@ async def open_database(
         function_prefix: Only functions whose names start with this are reported when a host lacks them.
 
     Raises:
-        ConfigError: A function is not declared or its name is taken, or the data directory belongs to another
-            kind of application.
+        ConfigError: A function is not declared or its name is taken, the data directory belongs to another
+            kind of application, or the package rocksdict is not installed.
         ClusterMismatch, AddressInUse, DataDirInUse: As for `open_cluster`.
     """
     require_trio("open_database")
+    require_rocksdb()
     if not isinstance(config, (ClusterConfig, PeersConfig)):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     cache_bytes = setting_value("cache_bytes", cache_bytes)

@@ -24,6 +24,7 @@ from multiraft.cli.output import print_facts, print_json
 from multiraft.cli.scratch import scratch_folder
 from multiraft.cli.settings import Size
 from multiraft.counts import count
+from multiraft.runtime.rocksdb import require_rocksdb
 
 BEGIN: Final = 3
 """Hosts that begin the cluster."""
@@ -126,6 +127,7 @@ def command(
       multiraft demo --groups 500
       multiraft demo --hosts 5 --seconds 20
     """
+    require_rocksdb()
     failover = None
     if (hosts, seconds, kill_leader) != (None, None, None):
         hosts = hosts or BEGIN

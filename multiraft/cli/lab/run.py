@@ -27,6 +27,7 @@ from multiraft.cli.lab.ycsb import MODE
 from multiraft.cli.output import Progress
 from multiraft.compiled import BUILD
 from multiraft.counts import count
+from multiraft.runtime.rocksdb import require_rocksdb
 
 START_TIMEOUT_S = 60.0
 GROUPS_PER_TIMEOUT_S = 100
@@ -62,6 +63,8 @@ class Plan:
     def open_hosts(self, data_dir: str | None) -> AbstractAsyncContextManager[Hosts]:
         on_store = self.mode.startswith(MODE) or self.mode in TRANSACTION_MODES
         program = "machine_host" if self.code else "ycsb_host" if on_store else "bench_host"
+        if program == "ycsb_host":
+            require_rocksdb()
         first = {"mode": self.mode, "payload": self.payload, "settings": self.settings}
         return open_hosts(data_dir, f"multiraft.cli.lab.{program}", self.code, **first)
 

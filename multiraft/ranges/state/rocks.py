@@ -44,21 +44,6 @@ from operator import itemgetter
 from typing import Final
 
 import attrs
-from rocksdict import (
-    BlockBasedOptions,
-    BottommostLevelCompaction,
-    Cache,
-    CompactOptions,
-    DBCompressionType,
-    IngestExternalFileOptions,
-    Options,
-    Rdict,
-    RdictIter,
-    ReadOptions,
-    SstFileWriter,
-    WriteBatch,
-    WriteOptions,
-)
 
 from multiraft.errors import StorageFailed, StorageFull
 from multiraft.logs import get_logger
@@ -66,6 +51,23 @@ from multiraft.ranges.state.bulk import read_block
 from multiraft.ranges.state.levels import File, deep_bytes, overlapping, top_bytes
 from multiraft.ranges.state.rows import NUMBER, Block, Row
 from multiraft.runtime import system
+
+with suppress(ModuleNotFoundError):  # clients do without it, and hosts call `require_rocksdb`
+    from rocksdict import (
+        BlockBasedOptions,
+        BottommostLevelCompaction,
+        Cache,
+        CompactOptions,
+        DBCompressionType,
+        IngestExternalFileOptions,
+        Options,
+        Rdict,
+        RdictIter,
+        ReadOptions,
+        SstFileWriter,
+        WriteBatch,
+        WriteOptions,
+    )
 
 log = get_logger("multiraft.kv")
 

@@ -12,6 +12,7 @@ from zlib import crc32
 import cbor2
 
 from multiraft.errors import SnapshotInvalid, StorageFailed, StorageFull
+from multiraft.runtime.rocksdb import require_rocksdb
 
 OLD_MAGIC: Final = b"multiraft kv 1\r\n"
 KEY_HEAD: Final = struct.pack(">BQ", 0, 1)
@@ -74,6 +75,7 @@ def database_bytes(path: str) -> int:
 
 def convert_database(path: str, target: str) -> None:
     """Copy the SQLite file to a new RocksDB directory, whose contents are durable on return."""
+    require_rocksdb()
     # Imported here: applications with their own state machines never load RocksDB.
     from rocksdict import BlockBasedOptions, DBCompressionType, Options, Rdict, WriteOptions
 
