@@ -18,12 +18,19 @@ import attrs
 
 from multiraft.database_errors import Abort
 from multiraft.runtime.asker import ASKER, Interrupted
-from multiraft.runtime.moment import Moment, new_moment
+from multiraft.runtime.moment import FORMAT_REVISED, Moment, new_moment
 
 TICK_STEPS: Final = 100_000
 """Steps of SQLite's virtual machine between two calls of the progress handler, which needs the GIL."""
 PYTHON_STEPS: Final = 100
 """Charged for a statement or a replaced function, whose cost is mostly outside that machine."""
+FUNCTION_STEPS: Final = 8
+"""Charged instead for a function under the revised rules, so that a write can call several for each of a
+million rows."""
+DATES_MAX: Final = 500
+"""So many calls of a replaced time function take about as long as opening a connection without them."""
+CLOCK_CALLS_MAX: Final = 1000
+"""Further ones are noted without their arguments."""
 READ_S: Final = 10.0
 """CPU time for a query. Steps on large values are slow, and only a write has to do without a clock."""
 SLOW_S: Final = 0.1
@@ -39,10 +46,19 @@ class Modes:
     """It starts on a new connection and reuses no statement, so all replicas count its work alike."""
     is_guarded: bool = False
     """A query that does more than SELECT. SQLite itself then keeps it from writing."""
+    has_many_dates: bool = False
+    """A query that has called over `DATES_MAX` time functions."""
+    may_read_zone: bool = False
+    """Such a query that only the replaced functions can keep from the host's time zone."""
     keys_off: bool = False
     """Foreign keys are checked at the end, and have no actions: see `rebuilds.py`."""
     drops_cascade: bool = False
     """It rebuilds no table, so DROP TABLE runs the actions of foreign keys."""
+
+    @property
+    def has_native_dates(self) -> bool:
+        """The query gets SQLite's own time functions, which are ten times as fast and need no GIL."""
+        return self.has_many_dates and not self.may_read_zone
 
 
 FIRST: Final = Modes()
@@ -93,11 +109,27 @@ class Rebuild:
 
     is_declared: bool = False
     """It has switched foreign keys off."""
-    has_created: bool = False
+    created: set[str] = attrs.Factory(set)
     copied: set[str] = attrs.Factory(set)
     """Tables from which it has selected rows into another."""
     has_copy: bool = False
-    """It has renamed a table, or a dropped one has a copy."""
+    """A dropped table has a copy, or the application may have one."""
+    renamed: set[str] = attrs.Factory(set)
+    """The old and new names of tables."""
+    has_spared: bool = False
+    """It has dropped a table that others refer to, without the actions of their keys."""
+
+    # The rest is only for the revised rules, in an attempt without foreign keys.
+    orphans: dict[str, set[str]] = attrs.Factory(dict)
+    """By table that is gone and has not got its rows back, the tables whose rows referred to it."""
+    origins: dict[str, set[str]] = attrs.Factory(dict)
+    """By table, those whose rows it has got, also by way of others."""
+    fetched: set[str] = attrs.Factory(set)
+    """Tables whose rows the application may have."""
+    has_restored: bool = False
+    """A table that was gone has got its rows back."""
+    has_passive_key: bool = False
+    """With foreign keys on, a DROP may fail."""
 
 
 @attrs.define
@@ -112,6 +144,8 @@ class Call:
     """An entry without one keeps the rules of release 0.5. A query makes its own when it needs it."""
     steps: int = 0
     fetched_bytes: int = 0
+    dates: int = 0
+    """Calls of replaced time functions that have not read the clock."""
     growth_bytes: int = 0
     """By how much a migration may grow the file. 0: it is none."""
     has_reused: bool = False
@@ -133,18 +167,24 @@ class Call:
     refusal: str | None = None
     """Of the current statement. SQLite replaces the error of a callback with a text of its own."""
     clock_calls: set[tuple[object, ...]] = attrs.Factory(set)
-    """Time functions that have read the clock in the current statement, each with its arguments."""
+    """Time functions that have read the clock in the current statement, each with its arguments.
+    `...` stands for any value."""
     rebuild: Rebuild = attrs.Factory(Rebuild)
     cursors: WeakSet[sqlite3.Cursor] = attrs.Factory(WeakSet)
     failure: Exception | None = None
     """Ends the call even if the application catches it: an `Abort`, `Again`, or a failure of this replica."""
     _draws: int = 0
+    _now: str = ""
     _watched_at: int = TICK_STEPS
     _began_s: float = 0.0
 
     @property
     def has_new_rules(self) -> bool:
         return self.is_read or self.moment is not None
+
+    @property
+    def has_revised_rules(self) -> bool:
+        return self.is_read or (self.moment is not None and self.moment.format >= FORMAT_REVISED)
 
     def fail(self, error: Exception) -> NoReturn:
         self.failure = self.failure or error
@@ -165,6 +205,15 @@ class Call:
         if self.steps > self.steps_max:
             self.fail(Abort("the call exceeds max_steps: use an index, a LIMIT or several calls instead"))
 
+    def charge_function(self, result_bytes: int = 0) -> None:
+        steps = FUNCTION_STEPS + result_bytes // 16 if self.has_revised_rules else PYTHON_STEPS
+        self.charge(min(steps, PYTHON_STEPS))
+
+    def note_clock_call(self, name: str, arguments: tuple[object, ...]) -> None:
+        if self.has_revised_rules and len(self.clock_calls) >= CLOCK_CALLS_MAX:
+            arguments = (...,) * len(arguments)
+        self.clock_calls.add((name, *arguments))
+
     def tick(self) -> None:
         if (
             self.is_read and self.is_tick_early
@@ -183,7 +232,11 @@ class Call:
 
     def now(self) -> str:
         """As SQLite writes it, in UTC."""
-        return (EPOCH + timedelta(milliseconds=self._moment().time_ms)).isoformat(" ", "milliseconds")
+        if not self._now:
+            self._now = (EPOCH + timedelta(milliseconds=self._moment().time_ms)).isoformat(
+                " ", "milliseconds"
+            )
+        return self._now
 
     def random_bytes(self, count: int) -> bytes:
         self._draws += 1

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from operator import length_hint
 from typing import Any, Final, NoReturn, Self
@@ -16,7 +16,7 @@ from multiraft.database_errors import Abort
 from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.sqlite import hazards, rebuilds, rules, text
 from multiraft.sqlite.authorizer import authorize
-from multiraft.sqlite.call import PYTHON_STEPS, TICK_STEPS, Again, Call, Statement
+from multiraft.sqlite.call import DATES_MAX, PYTHON_STEPS, TICK_STEPS, Again, Call, Statement
 from multiraft.sqlite.codes import SEARCH_INDEX, WRONG_SQL, code_of, is_search_mismatch
 from multiraft.sqlite.schema import Schema
 
@@ -44,14 +44,14 @@ class Connection(sqlite3.Connection):
         refuses_counters: `rules.COUNTERS` are replaced, for an entry without a moment. That is permanent.
     """
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, *, native_dates: bool = False) -> None:
         super().__init__(path, isolation_level=None, check_same_thread=False, cached_statements=0)
         self.growth_bytes: int | None = None
         self.refuses_counters = False
         self.schema = Schema(self.own_rows)
         self._call: Call | None = None
-        self._builtins: sqlite3.Connection | None = None
-        """Has the time functions that are replaced on this one."""
+        self._builtins: sqlite3.Cursor | None = None
+        """Its connection has the time functions that are replaced on this one."""
         self._cached: dict[tuple[str, bool, bool], Statement] = {}
         """The application's, least recently used first. sqlite3's own cache would skip the authorizer."""
         self._own_cached: dict[str, object] = {}
@@ -59,8 +59,9 @@ class Connection(sqlite3.Connection):
         super().set_progress_handler(self._tick, TICK_STEPS)
         # The authorizer sees neither a column's DEFAULT nor the arguments of a function.
         for name in rules.REFUSED_FUNCTIONS.keys() - rules.COUNTERS:
-            self._replace(name)
-        for name, count in rules.TIME_FUNCTIONS.items():
+            if not (native_dates and name in rules.CLOCK_FUNCTIONS):  # they must agree with 'now'
+                self._replace(name)
+        for name, count in () if native_dates else rules.TIME_FUNCTIONS.items():
             super().create_function(name, count, partial(self._time, name), deterministic=True)
 
     def _replace(self, name: str) -> None:
@@ -111,7 +112,7 @@ class Connection(sqlite3.Connection):
         self._cached.clear()  # or the file would stay open
         self._own_cached.clear()
         if self._builtins is not None:
-            self._builtins.close()
+            self._builtins.connection.close()
         super().close()
 
     def _forget(self) -> None:
@@ -171,6 +172,8 @@ class Connection(sqlite3.Connection):
         call.refusal = None
         call.charge(PYTHON_STEPS)
         super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
+        if call.modes.has_native_dates and self._may_read_time_zone(sql, parameters):
+            call.fail(Again(may_read_zone=True))
         key = sql, call.is_read, call.has_new_rules
         statement = self._cached.pop(key, None) if type(sql) is str else None
         call.is_tick_early = statement is not None
@@ -198,6 +201,12 @@ class Connection(sqlite3.Connection):
                 self._after_write(call, statement)
         if call.changes_connection and (statement.created or statement.altered or statement.new_index):
             self._check(hazards.check_definition, self.own_rows, call, statement)
+
+    def _may_read_time_zone(self, sql: str, parameters: Any) -> bool:
+        if type(parameters) not in (tuple, list, dict) or type(sql) is not str:
+            return True
+        values = parameters.values() if type(parameters) is dict else parameters
+        return self.schema.may_read_time_zone or rules.may_read_time_zone(sql, values)
 
     def _read_schema(self, call: Call) -> None:
         call.concatenating, call.schema_version = self.schema.concatenating, self.schema.version
@@ -257,6 +266,8 @@ class Connection(sqlite3.Connection):
             self._forget()
         if call.failure is None and (statement.written or may_define):
             self._check(self._check_written, call, statement)
+        if call.failure is None and call.modes.keys_off and call.has_revised_rules:
+            self._check(rebuilds.follow_rows, self.own_rows, self.schema, call, statement)
         call.clock_calls.clear()
 
     def _has_new_schema(self, call: Call) -> bool:
@@ -334,32 +345,46 @@ class Connection(sqlite3.Connection):
         call = self._current()
         if name not in rules.OF_MOMENT or not call.has_new_rules:
             self._refuse(rules.REFUSED_FUNCTIONS[name])
-        call.charge(PYTHON_STEPS)
-        if name == "random":
-            return max(int.from_bytes(call.random_bytes(8), signed=True), 1 - 2**63)  # `abs` must work
         if name == "randomblob":
             [count] = arguments
-            count = count if type(count) is int else self._builtin("CAST(? AS INTEGER)", count) or 0
-            return call.random_bytes(min(max(count, 1), VALUE_BYTES + 1))
+            count = (
+                count if type(count) is int else self._builtin("SELECT CAST(? AS INTEGER)", arguments) or 0
+            )
+            call.charge_function(count := min(max(count, 1), VALUE_BYTES + 1))
+            return call.random_bytes(count)
+        call.charge_function()
+        if name == "random":
+            return max(int.from_bytes(call.random_bytes(8), signed=True), 1 - 2**63)  # `abs` must work
         return call.now()[rules.CLOCK_FUNCTIONS[name]]
 
     def _time(self, name: str, *arguments: object) -> Any:
-        if self._call is not None:  # otherwise an own statement reads a generated column
-            self._current().charge(PYTHON_STEPS)
+        """It runs for each row."""
+        if (call := self._call) is not None:  # otherwise an own statement reads a generated column
+            self._current().charge_function()
+        if rules.may_read_host(name, arguments):
+            arguments = self._without_host(name, arguments)
+        elif call is not None and call.is_read and not call.modes.has_many_dates:
+            call.dates += 1
+            if call.dates > DATES_MAX:
+                call.fail(Again(has_many_dates=True))
+        return self._builtin(_selecting(name, len(arguments)), arguments)
+
+    def _without_host(self, name: str, arguments: tuple[object, ...]) -> tuple[object, ...]:
+        """The arguments of a time function, with the call's time in place of 'now'."""
         if rules.reads_time_zone(name, arguments):
             self._refuse(f"this {name}() {rules.TIME_ZONE}")
-        if rules.reads_clock(name, arguments):
-            if not (call := self._current()).has_new_rules:
-                self._refuse(f"this {name}() {rules.CLOCK}")
-            if not call.is_read:
-                call.clock_calls.add((name, *arguments))
-            arguments = (*rules.with_now(name, arguments, call.now()),)
-        return self._builtin(f"{name}({','.join('?' * len(arguments))})", *arguments)
+        if not rules.reads_clock(name, arguments):
+            return arguments
+        if not (call := self._current()).has_new_rules:
+            self._refuse(f"this {name}() {rules.CLOCK}")
+        if not call.is_read:
+            call.note_clock_call(name, arguments)
+        return (*rules.with_now(name, arguments, call.now()),)
 
-    def _builtin(self, expression: str, *arguments: object) -> Any:
+    def _builtin(self, sql: str, arguments: tuple[object, ...]) -> Any:
         if self._builtins is None:
-            self._builtins = sqlite3.connect(":memory:", check_same_thread=False)
-        return self._builtins.execute(f"SELECT {expression}", arguments).fetchone()[0]
+            self._builtins = sqlite3.connect(":memory:", check_same_thread=False).cursor()
+        return self._builtins.execute(sql, arguments).fetchone()[0]
 
     # --- what the application calls ---------------------------------------------------------------
 
@@ -385,6 +410,11 @@ class Connection(sqlite3.Connection):
         raise sqlite3.ProgrammingError(rules.TRANSACTION)
 
 
+@cache
+def _selecting(function: str, count: int) -> str:
+    return f"SELECT {function}({','.join('?' * count)})"
+
+
 def _refused(reason: str) -> property:
     def refuse(*_: object) -> NoReturn:
         raise sqlite3.ProgrammingError(reason)
@@ -405,7 +435,11 @@ for _name in (
 class Cursor(sqlite3.Cursor):
     connection: Connection
 
+    def _plain(self, sql: str) -> str:
+        return text.without_marks(sql) if self.connection._current().has_revised_rules else sql
+
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        sql = self._plain(sql)
         if _may_have_names(sql) and not isinstance(parameters, dict) and hasattr(parameters, "__getitem__"):
             sql, _ = text.numbered(sql)
         self.connection._start(super().execute, sql, parameters)
@@ -415,6 +449,7 @@ class Cursor(sqlite3.Cursor):
         return self
 
     def executemany(self, sql: str, parameters: Any, /) -> Self:
+        sql = self._plain(sql)
         sql, numbers = text.numbered(sql) if _may_have_names(sql) else (sql, {})
         executemany = super().executemany
 
@@ -427,7 +462,7 @@ class Cursor(sqlite3.Cursor):
     def executescript(self, script: str, /) -> Self:
         """Unlike that of sqlite3, it stays within the transaction."""
         has_new_rules = self.connection._current().has_new_rules
-        for statement in self.connection._step(list, text.statements(script)):
+        for statement in self.connection._step(list, text.statements(self._plain(script))):
             if not has_new_rules:
                 self.execute(statement).fetchall()
             elif rules.DUMPED_VIRTUAL.match(statement):

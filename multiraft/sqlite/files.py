@@ -91,12 +91,22 @@ class File:
                 if db.in_transaction:
                     db.own("ROLLBACK")
 
-    def _connect(self) -> Connection:
+    @contextmanager
+    def with_native_dates(self) -> Iterator[Connection]:
+        """A further connection, for one query. A replaced function cannot be put back."""
+        with self._lock:
+            db = self._connect(native_dates=True)
+            try:
+                yield db
+            finally:
+                db.release()
+
+    def _connect(self, *, native_dates: bool = False) -> Connection:
         _make_room()
         if not (expected := self.applied_index):
             system.make_directories(Path(self._path).parent)
         _ensure_temporary_folder(os.path.dirname(self._path))
-        db = Connection(self._path)
+        db = Connection(self._path, native_dates=native_dates)
         with ExitStack() as on_error, _as_damage(self._path):
             on_error.callback(db.release)
             db.own_script(OPTIONS)

@@ -100,7 +100,7 @@ def _may_be(made: Sequence[object], name: str, arguments: Sequence[str]) -> bool
     if made[0] != name or len(made) != 1 + len(arguments):
         return False
     pairs = zip(arguments, made[1:], strict=True)
-    return all(each[1:-1] == value for each, value in pairs if re.fullmatch("'[^']*'", each))
+    return all(value in (each[1:-1], ...) for each, value in pairs if re.fullmatch("'[^']*'", each))
 
 
 def _finds(rows: Rows, sql: str) -> bool:

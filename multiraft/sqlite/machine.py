@@ -180,12 +180,17 @@ class SqliteMachine(StateMachine):
         try:
             with db.lent(call):
                 result = self.write(db, entry)
+        except Abort:
+            rebuilds.check_failure(call)
+            raise
         except sqlite3.Error as error:
             if in_memory and code_of(error) == sqlite3.SQLITE_FULL:
                 raise Abort(TOO_LARGE) from None
             raise
         if before is not None:
-            rebuilds.check_keys(call, rebuilds.violations(db.own_rows, db.schema) - before)
+            rebuilds.check_keys(
+                db.own_rows, db.schema, call, rebuilds.violations(db.own_rows, db.schema) - before
+            )
         if call.modes.is_exact:
             db.limit_growth(None)  # the receipt does not count
         result = _without_rows(result) if call.has_row_factory else result
@@ -209,17 +214,18 @@ class SqliteMachine(StateMachine):
         self.__file.close()  # which empties the WAL, and forgets the old schema
 
     def query(self, request: Any) -> object:
-        try:
+        modes = FIRST
+        while True:  # each mode is set at most once
             try:
-                return self.__query(request, FIRST)
+                return self.__query(request, modes)
             except Again as again:
-                return self.__query(request, Modes(**again.changes))
-        except Abort as abort:
-            return abort.as_result()
+                modes = attrs.evolve(modes, **again.changes)
+            except Abort as abort:
+                return abort.as_result()
 
     def __query(self, request: Any, modes: Modes) -> object:
         """It needs no transaction, as no write overlaps with it."""
-        with self.__reading() as db:
+        with self.__reading(modes) as db:
             if modes.is_guarded:
                 db.own_script("PRAGMA query_only = ON; BEGIN")
             try:
@@ -235,9 +241,11 @@ class SqliteMachine(StateMachine):
             return db.own("SELECT data FROM multiraft_receipts WHERE id = ?", receipt_id)
 
     @contextmanager
-    def __reading(self) -> Iterator[Connection]:
+    def __reading(self, modes: Modes = FIRST) -> Iterator[Connection]:
         try:
-            with self.__file.connection() as db:
+            with (
+                self.__file.with_native_dates() if modes.has_native_dates else self.__file.connection() as db
+            ):
                 yield db
         except sqlite3.DatabaseError as error:
             if code_of(error) == sqlite3.SQLITE_CORRUPT:

@@ -5,6 +5,10 @@ foreign keys on, the DROP would delete or change all rows that refer to it. They
 between transactions. So such a call is repeated without them, and they are checked at its end.
 
 A call that merely drops the table is repeated once more, and then runs the keys' actions as SQLite does.
+
+Release 0.6 noticed such a call only by rows that refer to nothing. There are none if the table is made again
+with other rows that have the same keys. So the revised rules follow the rows from table to table, and a table
+is rebuilt only if its own rows come back. A call that is in doubt, or does both, is refused.
 """
 
 from __future__ import annotations
@@ -12,12 +16,14 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections import Counter
+from itertools import pairwise
 
 from multiraft.database_errors import Abort
-from multiraft.sqlite.call import Again, Call, Statement
+from multiraft.sqlite.call import Again, Call, Rebuild, Statement
 from multiraft.sqlite.codes import WRONG_SQL, code_of
-from multiraft.sqlite.schema import Rows, Schema
-from multiraft.sqlite.text import quoted, unquoted
+from multiraft.sqlite.rules import READS, folded
+from multiraft.sqlite.schema import ForeignKey, Rows, Schema
+from multiraft.sqlite.text import quoted, tokens, unquoted
 
 
 def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
@@ -27,27 +33,100 @@ def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
         return
     if not call.modes.keys_off:
         raise Again(keys_off=True)
+    rebuild = call.rebuild
+    rebuild.has_spared = True
     tables = {each.table for each in schema.definitions if each.kind == "table" and not each.is_virtual}
     others = tables - schema.search_parts - {table}
     if table not in children:  # otherwise its copy refers to it too
         others -= children
-    call.rebuild.has_copy |= table in call.rebuild.copied or any(
-        _is_copy(rows, each, table) for each in others
-    )
+    if not call.has_revised_rules:
+        rebuild.has_copy |= table in rebuild.copied or any(_is_copy(rows, each, table) for each in others)
+        return
+    _orphan(rows, schema, rebuild, table)
+    for each in others:
+        # What this call has put into a table is known, so there a similar name proves nothing.
+        is_known = table in rebuild.origins.get(each, ())
+        if not is_known and _is_copy(rows, each, table, by_name=each not in rebuild.created):
+            rebuild.origins.setdefault(each, set()).add(table)
+    rebuild.has_copy |= table in rebuild.fetched or any(table in each for each in rebuild.origins.values())
+
+
+def _orphan(rows: Rows, schema: Schema, rebuild: Rebuild, table: str) -> None:
+    """The table of this name is about to go, or has just been renamed."""
+    keys = _used_keys(rows, schema, table)
+    rebuild.has_passive_key |= not all(key.acts for key in keys)
+    if keys:
+        rebuild.orphans.setdefault(table, set()).update(key.child for key in keys)
+
+
+def follow_rows(rows: Rows, schema: Schema, call: Call, statement: Statement) -> None:
+    """After each statement of an attempt without foreign keys, under the revised rules."""
+    rebuild = call.rebuild
+    origins = rebuild.origins
+    if names := _renaming(statement):
+        _follow_renaming(rows, schema, rebuild, *names)
+    elif statement.dropped:
+        origins.pop(statement.dropped, None)
+    elif statement.actions <= READS:
+        rebuild.fetched |= statement.read
+    elif sqlite3.SQLITE_INSERT in statement.actions:
+        filled = statement.written | ({statement.created} - {""})
+        sources = _sources(statement) - filled
+        # The name of a table that is gone now means another one.
+        found = (sources - rebuild.orphans.keys()).union(*(origins.get(each, ()) for each in sources))
+        for table in filled:
+            origins.setdefault(table, set()).update(found)
+    for table, children in [*rebuild.orphans.items()]:
+        if sqlite3.SQLITE_DELETE in statement.actions and (changed := children & statement.targets):
+            emptied = changed - {key.child for key in _used_keys(rows, schema, table)}
+            children -= emptied.difference(*origins.values())  # rows with a copy may come back
+        is_restored = table in origins.get(table, ())
+        rebuild.has_restored |= is_restored
+        if is_restored or not children:
+            del rebuild.orphans[table]
+
+
+def _follow_renaming(rows: Rows, schema: Schema, rebuild: Rebuild, old: str, new: str) -> None:
+    rebuild.origins[new] = rebuild.origins.pop(old, set()) | {old}
+    if old in rebuild.created:
+        rebuild.created.add(new)
+    else:  # an earlier call may have made it as a copy, however its rows differ
+        rebuild.origins[new].add(new)
+    if old in rebuild.orphans:
+        rebuild.orphans[new] = rebuild.orphans.pop(old)
+    _orphan(rows, schema, rebuild, old)  # with legacy_alter_table, keys keep the old name
+
+
+def _sources(statement: Statement) -> set[str]:
+    """The authorizer is not always told what `INSERT INTO a SELECT * FROM b` reads."""
+    if not re.search(r"(?i)\bselect\b", statement.sql):
+        return statement.read
+    found = _names(statement.sql)
+    return statement.read | {name for word, name in pairwise(found) if word in ("from", ".")}
+
+
+def _renaming(statement: Statement) -> tuple[str, str] | None:
+    """The old and the new name of a table."""
+    if not (statement.altered and re.search(r"\brename\s+to\b", unquoted(statement.sql))):
+        return None
+    return folded(statement.altered), _names(statement.sql)[-1]
+
+
+def _names(sql: str) -> list[str]:
+    return [folded(each) for each in tokens(sql) if each != ";"]
 
 
 def note(call: Call, statement: Statement) -> None:
     """After a statement that writes."""
     rebuild = call.rebuild
-    rebuild.has_created |= bool(statement.created)
+    if statement.created:
+        rebuild.created.add(statement.created)
     if sqlite3.SQLITE_SELECT in statement.actions and (statement.created or statement.written):
         rebuild.copied |= statement.read - statement.written
-    rebuild.has_copy |= bool(statement.altered) and bool(
-        re.search(r"\brename\s+to\b", unquoted(statement.sql))
-    )
+    rebuild.renamed.update(_renaming(statement) or ())
 
 
-def _is_copy(rows: Rows, other: str, table: str) -> bool:
+def _is_copy(rows: Rows, other: str, table: str, *, by_name: bool = True) -> bool:
     """A tool may send each step as a call of its own. Its copy has some of the same rows, and often a name
     like new_users. Taking another table for one only costs a refusal."""
     shared = rows(
@@ -58,12 +137,12 @@ def _is_copy(rows: Rows, other: str, table: str) -> bool:
     columns = ", ".join(f"CAST({quoted(name)} AS TEXT)" for (name,) in shared)
     both = " INTERSECT ".join(f"SELECT {columns} FROM {quoted(each)}" for each in (other, table))
     is_twin = (table in other or other in table) and _count(rows, other) == _count(rows, table) > 0
-    return is_twin or bool(rows(f"{both} LIMIT 1"))
+    return (by_name and is_twin) or bool(rows(f"{both} LIMIT 1"))
 
 
 def lacks_parent(call: Call, error: BaseException) -> bool:
     """Whether a dump script has filled a table before creating the one it refers to, as `iterdump` does."""
-    is_dump = call.has_begun and call.rebuild.has_created
+    is_dump = call.has_begun and bool(call.rebuild.created)
     is_first = not (call.modes.keys_off or call.modes.drops_cascade)
     return is_dump and is_first and str(error).startswith("no such table: main.")
 
@@ -81,17 +160,71 @@ def violations(rows: Rows, schema: Schema) -> Counter[str]:
     return found
 
 
-def check_keys(call: Call, added: Counter[str]) -> None:
+def check_failure(call: Call) -> None:
+    """After an `Abort`. Rows that a DROP should have deleted may have been in the way. Raises: Again."""
+    if call.rebuild.orphans and not (_is_meant(call) or _may_rebuild(call.rebuild)):
+        raise Again(keys_off=False, drops_cascade=True)
+
+
+def _is_meant(call: Call) -> bool:
+    """Whether the call itself has switched foreign keys off."""
+    return call.rebuild.is_declared or call.modes.drops_cascade
+
+
+def _may_rebuild(rebuild: Rebuild) -> bool:
+    return rebuild.has_restored or rebuild.has_copy or not rebuild.renamed.isdisjoint(rebuild.orphans)
+
+
+def _only_drops(schema: Schema, call: Call, *, has_violations: bool) -> bool:
+    rebuild = call.rebuild
+    if not call.has_revised_rules:
+        return has_violations and not (rebuild.has_copy or rebuild.renamed)
+    if _may_rebuild(rebuild) or not rebuild.has_spared:
+        return False
+    if rebuild.orphans:  # a table that stays away may live on under another name
+        return not rebuild.renamed or rebuild.orphans.keys() <= {each.table for each in schema.definitions}
+    # SQLite refuses to drop a table before those with passive keys to it. If these go too, that does no harm.
+    return not rebuild.renamed and (has_violations or not rebuild.has_passive_key)
+
+
+def check_keys(rows: Rows, schema: Schema, call: Call, added: Counter[str]) -> None:
     """At the end of an attempt without foreign keys, which has `added` violations. Raises: Abort, Again."""
+    rebuild = call.rebuild
+    if not _is_meant(call):
+        rebuild.orphans = {
+            name: each for name, each in rebuild.orphans.items() if _used_keys(rows, schema, name)
+        }
+        if _only_drops(schema, call, has_violations=bool(added)):
+            raise Again(keys_off=False, drops_cascade=True)
+        if rebuild.orphans and not added:
+            table = min(rebuild.orphans)
+            raise Abort(
+                f"rows of {min(rebuild.orphans[table])} would refer to other rows of {table} than before. No "
+                "ON DELETE action runs in a call that may rebuild a table. So delete the old rows in a call "
+                "of their own, or begin with PRAGMA foreign_keys = OFF to keep those that refer to them"
+            )
     if not added:
         return
-    if not (call.rebuild.is_declared or call.rebuild.has_copy or call.modes.drops_cascade):
-        raise Again(keys_off=False, drops_cascade=True)
+    if min(added) in rebuild.created and not (rebuild.has_spared or rebuild.renamed):
+        raise Abort(
+            f"FOREIGN KEY constraint failed: rows of {min(added)} refer to nothing. If this script is a dump "
+            "of a database that has such rows, give its file to `load` instead, which takes them"
+        )
     raise Abort(
         f"FOREIGN KEY constraint failed: rows of {min(added)} would refer to nothing. No ON DELETE action "
         "runs in a call that rebuilds a table or switches foreign keys off. So run the steps of a rebuild "
         "all in one call, and delete rows in a call of their own"
     )
+
+
+def _used_keys(rows: Rows, schema: Schema, table: str) -> list[ForeignKey]:
+    """Those by which rows of other tables refer to this one."""
+    return [
+        key
+        for key in schema.foreign_keys
+        if key.parent == table != key.child
+        and rows(f"SELECT 1 FROM {quoted(key.child)} WHERE {quoted(key.column)} NOT NULL LIMIT 1")
+    ]
 
 
 def _has_rows(rows: Rows, table: str) -> bool:

@@ -2,17 +2,18 @@
 
 These rules decide what a logged entry does, so a change to them is a change of the format. An entry without a
 moment was logged by or beside a host of release 0.5, and keeps its rules. `authorizer.py` has what the others
-may do besides.
+may do besides. Entries of format 3 keep the rules of 0.6. The *revised* ones, for format 4, differ in tables
+that are dropped and made again, in byte order marks, and in what a replaced function is charged.
 """
 
 from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, TypeVar
 
-from multiraft.sqlite.text import unquoted
+from multiraft.sqlite.text import stored_calls, unquoted
 
 T = TypeVar("T")
 
@@ -75,6 +76,9 @@ COUNTERS: Final = ("last_insert_rowid", "changes")
 MODULES: Final = ("fts5", "fts5vocab")
 USES_MODULE: Final = re.compile(rf"""^[^(]*\busing\s+["'`[]?({"|".join(MODULES)})\b""")
 NOW_WORDS: Final = ("now", "subsec", "subsecond")
+ZONE_WORDS: Final = ("localtime", "utc")
+_WORD_STARTS: Final = frozenset(each[:3] for each in (*NOW_WORDS, *ZONE_WORDS))
+_CONSTANT: Final = re.compile(r"'([^']*)'|\?\d*|[:@$]\w+")
 TIME_FUNCTIONS: Final = {
     **dict.fromkeys(("date", "time", "datetime", "julianday", "unixepoch", "strftime"), -1),
     "timediff": 2,
@@ -170,13 +174,30 @@ def time_arguments(function: str, arguments: Sequence[T]) -> Sequence[T]:
     return arguments if function == "timediff" else arguments[function == "strftime" :][:1]
 
 
+def may_read_host(function: str, arguments: Sequence[object]) -> bool:
+    """A quick test for each row. False: the call neither `reads_clock` nor `reads_time_zone`."""
+    for each in arguments:
+        if each[:3].lower() in _WORD_STARTS if type(each) is str else type(each) is bytes:
+            return True
+    return len(arguments) <= (function == "strftime")
+
+
 def reads_clock(function: str, arguments: Sequence[object]) -> bool:
     times = time_arguments(function, arguments)
     return not times or any(_word(each) in NOW_WORDS for each in times)
 
 
 def reads_time_zone(function: str, arguments: Sequence[object]) -> bool:
-    return any(_word(each) in ("localtime", "utc") for each in arguments[function == "strftime" :])
+    return any(_word(each) in ZONE_WORDS for each in arguments[function == "strftime" :])
+
+
+def may_read_time_zone(sql: str, parameters: Iterable[object] = ()) -> bool:
+    """False if all modifiers of its time functions are strings or parameters, and none names the zone."""
+    for name, arguments in stored_calls(sql, frozenset(TIME_FUNCTIONS), or_any=True):
+        for each in arguments[len(time_arguments(name, arguments)) + (name == "strftime") :]:
+            if (found := _CONSTANT.fullmatch(each)) is None or _word(found[1]) in ZONE_WORDS:
+                return True
+    return any(_word(each) in ZONE_WORDS for each in parameters)
 
 
 def with_now(function: str, arguments: Sequence[object], now: str) -> list[object]:

@@ -14,7 +14,8 @@ SEARCH_PARTS: Final = ("data", "idx", "content", "docsize", "config")
 """FTS5 keeps a table `T_data` and so on for each of its own."""
 
 FOREIGN_KEYS: Final = """
-SELECT CAST(m.name AS BLOB), CAST(k."table" AS BLOB), k.on_delete IN ('NO ACTION', 'RESTRICT')
+SELECT CAST(m.name AS BLOB), CAST(k."table" AS BLOB), k.on_delete IN ('NO ACTION', 'RESTRICT'),
+CAST(k."from" AS BLOB)
 FROM sqlite_master m, pragma_foreign_key_list(m.name) k WHERE m.type = 'table' AND m.rootpage"""
 
 BOOLEAN_TEXTS: Final = """
@@ -54,6 +55,8 @@ class ForeignKey(NamedTuple):
     parent: str
     acts: bool
     """Deleting a row of the parent changes the child."""
+    column: str
+    """Of the child, as it is written. A key with several columns is listed for each."""
 
 
 class Schema:
@@ -115,10 +118,20 @@ class Schema:
         return {table: calls for table, calls in found.items() if calls}
 
     @cached_property
+    def may_read_time_zone(self) -> bool:
+        """In a view. SQLite itself keeps indexes and generated columns from it."""
+        return any(rules.may_read_time_zone(each.sql) for each in self.definitions if each.kind == "view")
+
+    @cached_property
     def foreign_keys(self) -> list[ForeignKey]:
         return [
-            ForeignKey(child.lower().decode(), parent.lower().decode(), not is_passive)
-            for child, parent, is_passive in self._rows(FOREIGN_KEYS)
+            ForeignKey(
+                child.lower().decode(),
+                parent.lower().decode(),
+                not is_passive,
+                column.decode(errors="replace"),
+            )
+            for child, parent, is_passive, column in self._rows(FOREIGN_KEYS)
         ]
 
     @cached_property

@@ -10,9 +10,12 @@ from typing import Final
 
 _QUOTED: Final = r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?"""
 _COMMENT: Final = r"--.*|/\*(?s:.*?)(?:\*/|\Z)"
+_WORD: Final = r"[\w$\x80-\U0010ffff]+"
 _QUOTED_OR_END: Final = re.compile(f"{_QUOTED}|{_COMMENT}|;")
 _TOKEN: Final = re.compile(rf"""{_COMMENT}|((?:'[^']*')+|(?:"[^"]*")+|{_QUOTED}|[\w$]+|\S)""")
+_NAME: Final = re.compile(rf"""{_COMMENT}|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|{_QUOTED}|{_WORD}|\S)""")
 _UNISTR: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|\bunistr\(('(?:[^'\\]|''|\\\\|\\u00[01][0-9a-f])*+')\)")
+_MARK: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\ufeff)|{_WORD}")
 _ESCAPE: Final = re.compile(r"\\(?:u(....)|\\)")
 _PARAMETER: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\?\d*|[:@#][\w$]+|(?<![\w$])\$[\w$]+)")
 
@@ -24,6 +27,16 @@ def statements(script: str) -> Iterator[str]:
             yield statement
             start = token.end()
     yield script[start:]
+
+
+def without_marks(sql: str) -> str:
+    """With a space for each byte order mark that SQLite runs as one: those outside of strings and names.
+
+    `complete_statement` and our own rules would take it for a word, and miss the keyword after it.
+    """
+    if not isinstance(sql, str) or "\ufeff" not in sql:
+        return sql
+    return _MARK.sub(lambda found: " " if found[1] else found[0], sql)
 
 
 def unquoted(sql: str, filler: str = " ") -> str:
@@ -59,6 +72,14 @@ def words(sql: str) -> list[str]:
     return [found[1].lower().strip('"`[]') for found in _TOKEN.finditer(sql) if found[1]]
 
 
+def tokens(sql: str) -> Iterator[str]:
+    """Names and strings as SQLite reads them."""
+    for found in _NAME.finditer(sql):
+        if token := found[1]:
+            quote = token[0]
+            yield token[1:-1].replace(2 * quote, quote) if quote in "'\"`" else token.strip("[]")
+
+
 def without_unistr(sql: str) -> str:
     """Newer shells dump line breaks with `unistr`, which older versions of SQLite lack."""
 
@@ -70,15 +91,18 @@ def without_unistr(sql: str) -> str:
     return _UNISTR.sub(unescaped, sql) if "unistr('" in sql else sql
 
 
-def stored_calls(definition: str, functions: frozenset[str]) -> Iterator[tuple[str, list[str]]]:
+def stored_calls(
+    definition: str, functions: frozenset[str], *, or_any: bool = False
+) -> Iterator[tuple[str, list[str]]]:
     """Calls of these functions whose results SQLite stores: in an index, or in a generated column.
 
-    `definition` is the CREATE statement of a table or index. Yields each name with the text of its arguments.
+    `definition` is the CREATE statement of a table or index. With `or_any` it is any statement, and all its
+    calls count. Yields each name with the text of its arguments.
     """
     tokens = [found for found in _TOKEN.finditer(definition) if found[1]]
     lowered = [found[1].lower() for found in tokens]
-    stored_until = 0
-    if "index" in lowered[1:3] and "(" in lowered:
+    stored_until = len(lowered) if or_any else 0
+    if not or_any and "index" in lowered[1:3] and "(" in lowered:
         tokens, lowered = tokens[lowered.index("(") :], lowered[lowered.index("(") :]
         stored_until = len(lowered)
     for at, word in enumerate(lowered[:-1]):

@@ -7,7 +7,7 @@ import pytest
 from multiraft import Abort, Entry
 from multiraft.cluster.machine.receipts import TimedEntry
 from multiraft.database_errors import unless_aborted
-from multiraft.runtime.moment import Moment
+from multiraft.runtime.moment import FORMAT_REVISED, Moment
 from multiraft.sqlite import SqliteMachine
 
 NOW_MS = 1_709_210_096_789  # 2024-02-29 12:34:56.789
@@ -56,9 +56,12 @@ def catching(*statements):
 class Timed(Direct):
     """Its entries have moments, as in a cluster."""
 
+    format = FORMAT_REVISED
+
     def entry(self, request):
         index = self.applied_index + 1
-        return TimedEntry(index, 1, request, b"", Moment(NOW_MS + 1000 * (index - 1), b"%d" % index))
+        moment = Moment(NOW_MS + 1000 * (index - 1), b"%d" % index, self.format)
+        return TimedEntry(index, 1, request, b"", moment)
 
     def propose(self, request):
         return unless_aborted(*self.apply([self.entry(request)]))

@@ -13,7 +13,7 @@ from tests.sqlite.machines import NOW_MS, Timed
 
 SQL = b"SELECT strftime('%Y-%m-%d %H:%M:%f'), random(), hex(randomblob(4))"
 MOMENT = Moment(NOW_MS, bytes(range(16)))
-FIXTURE = Path(__file__).parents[1] / "formats/proposals-3.cbor"
+FORMATS = Path(__file__).parents[1] / "formats"
 
 
 class Text(Timed):
@@ -21,15 +21,28 @@ class Text(Timed):
         return self.read(db, entry.data.decode())
 
 
-def test_format_3_keeps_its_bytes_and_its_values(make):
-    proposals, row = cbor2.loads(FIXTURE.read_bytes())
-    token = Token(b"id", NOW_MS, NOW_MS + 1)
-    assert proposals == [pack_timed(b"k", SQL, MOMENT), pack_timed(b"k", SQL, MOMENT, token)]
+@pytest.mark.parametrize("number", [3, 4])
+def test_each_format_keeps_its_bytes_and_its_values(make, number):
+    proposals, row = cbor2.loads((FORMATS / f"proposals-{number}.cbor").read_bytes())
+    token, moment = Token(b"id", NOW_MS, NOW_MS + 1), MOMENT._replace(format=number)
+    assert proposals == [pack_timed(b"k", SQL, moment), pack_timed(b"k", SQL, moment, token)]
     machine = Guarded(make(1, Text))
     plain, keyed = machine.apply([Entry(index, 1, each) for index, each in enumerate(proposals, 1)])
     assert (plain, Stored(*keyed).result_for(SQL)) == ([(*row,)], [row])
     with pytest.raises(LaterVersion):
-        machine.apply([Entry(3, 1, cbor2.dumps([4, b"k", SQL]))])
+        machine.apply([Entry(3, 1, cbor2.dumps([5, b"k", SQL]))])
+
+
+@pytest.mark.parametrize("token", [None, Token(b"id", NOW_MS, NOW_MS + 1)])
+@pytest.mark.parametrize(("number", "members"), [(3, 1), (4, 0)])
+def test_the_format_chooses_the_rules(make, number, members, token):
+    teams = "CREATE TABLE teams (id INTEGER PRIMARY KEY); INSERT INTO teams VALUES (1);"
+    script = f"{teams} CREATE TABLE m (t REFERENCES teams ON DELETE CASCADE); INSERT INTO m VALUES (1);"
+    data = f"{script} DROP TABLE teams; {teams}; SELECT 1".encode()
+    proposal = pack_timed(b"k", data, MOMENT._replace(format=number), token)
+    (guarded := Guarded(machine := make(1, Text))).check_proposal(proposal)
+    guarded.apply([Entry(1, 1, proposal)])
+    assert machine.ask("SELECT count() FROM m") == [(members,)]
 
 
 def test_other_machines_refuse_it():

@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from multiraft import Abort, Entry
+from multiraft.runtime.moment import FORMAT_TIMED
 from multiraft.sqlite import connection, text
 from tests.sqlite import test_sql
 from tests.sqlite.machines import SERIES, Direct, Timed, catching
@@ -127,6 +128,49 @@ def test_a_dump_script_runs(timed, prefix):
     timed.script(prefix + script)
     assert timed.ask("SELECT v FROM a JOIN z ON id = z") == [("a;b",)]
     timed.refuses("INSERT INTO a VALUES (6)", "FOREIGN KEY")
+
+
+@pytest.mark.parametrize("prefix", ["", "PRAGMA foreign_keys=OFF;"])
+def test_a_dump_with_a_row_that_refers_to_nothing_is_sent_to_load(timed, prefix):
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(
+            "CREATE TABLE z (id PRIMARY KEY); CREATE TABLE a (z REFERENCES z); INSERT INTO a VALUES (5)"
+        )
+        timed.refuses(prefix + "\n".join(db.iterdump()), "rows of a refer to nothing.*`load`")
+
+
+MARK = "\ufeff"
+TRIGGER = "CREATE TRIGGER r AFTER INSERT ON t BEGIN UPDATE t SET n = 1; END;"
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"{MARK}-- A comment.\r\n{TRIGGER}\r\n",
+        f"{MARK}SELECT 1;{MARK}{MARK}{TRIGGER}{MARK}",
+        TRIGGER.replace(" ", f" {MARK}"),
+        f"{MARK}BEGIN; {MARK}{TRIGGER} {MARK}COMMIT",
+        f"{MARK}INSERT INTO t VALUES ('{MARK};', 2); ALTER TABLE t ADD a{MARK}b; ALTER TABLE t ADD [{MARK}]",
+        f"{MARK}PRAGMA writable_schema = OFF; {TRIGGER}",
+        MARK,
+    ],
+)
+def test_a_byte_order_mark_is_a_space_as_in_sqlite(timed, script):
+    script = ("CREATE TABLE t (v, n);", script, "INSERT INTO t (v) VALUES (0)")
+    with closing(sqlite3.connect(":memory:")) as plain:
+        for each in script:
+            plain.executescript(each)
+            timed.script(each)
+        for sql in ("SELECT * FROM t", "SELECT name FROM pragma_table_info('t')"):
+            assert timed.ask(MARK + sql) == plain.execute(sql).fetchall()
+
+
+def test_a_byte_order_mark_hides_nothing_from_the_rules(timed):
+    timed.script("CREATE TABLE t (v, n)")
+    index = f"{MARK}CREATE UNIQUE INDEX i ON t (v) WHERE v > date('now')"
+    timed.refuses(lambda db: db.execute(index), "would read the clock")
+    timed.format = FORMAT_TIMED
+    timed.refuses(MARK + TRIGGER, "incomplete input")  # as in 0.6
 
 
 SEARCH = """

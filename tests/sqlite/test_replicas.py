@@ -7,6 +7,7 @@ import pytest
 
 from multiraft import Abort, Entry
 from multiraft.database_errors import ABORTED
+from multiraft.runtime.moment import FORMAT_TIMED
 from tests.sqlite.machines import SERIES, Timed
 
 SCHEMA = """
@@ -97,6 +98,8 @@ def test_an_open_a_reopened_and_a_restored_replica_stay_equal(make, seed):
         entry = kept.entry(call_of(source))
         if source.random() < 0.1:  # as during a rolling upgrade
             entry = Entry(entry.index, entry.term, entry.data)
+        elif step % 5 == 0:
+            entry.moment = entry.moment._replace(format=FORMAT_TIMED)
         kept.query(source.choice([*READS, "PRAGMA defer_foreign_keys = ON", "DELETE FROM c"]).format(1))
         reopened.close()
         if step % 7 == 0:

@@ -28,7 +28,7 @@ from multiraft.cluster.planning.pace import PLANS_KEPT, Planned
 from multiraft.engine.groups.contract import captured, restore
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.interfaces import MachineFactory, StateMachine
-from multiraft.runtime.moment import Moment
+from multiraft.runtime.moment import FORMAT_REVISED, FORMAT_TIMED, Moment
 from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
 from multiraft.types import Entry, GroupId, KeyRange, keyed_entry
@@ -37,8 +37,8 @@ FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
 FORMAT_KEYED: Final = 2
 """Of proposals with an idempotency key."""
-FORMAT_TIMED: Final = 3
-"""Of proposals with a `Moment`, and perhaps an idempotency key."""
+FORMATS_TIMED: Final = (FORMAT_TIMED, FORMAT_REVISED)
+"""Of proposals with a `Moment`."""
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
 
@@ -100,7 +100,9 @@ class NotMine:
 
 NOT_MINE: Final = NotMine()
 _KEYED_START: Final = bytes((LIST << 5 | 3 + len(Token._fields), FORMAT_KEYED))
-_TIMED_STARTS: Final = [bytes((LIST << 5 | 4 + count, FORMAT_TIMED)) for count in (0, len(Token._fields))]
+_TIMED_STARTS: Final = [
+    bytes((LIST << 5 | 4 + count, each)) for count in (0, len(Token._fields)) for each in FORMATS_TIMED
+]
 
 
 def check_format(data: bytes) -> None:
@@ -285,13 +287,15 @@ class Guarded(Divisible):
                 own = keyed_entry(entry.index, entry.term, row[2], row[1])
             elif row[0] == FORMAT_KEYED:
                 own, has_tokens = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[3:])), True
-            elif row[0] == FORMAT_TIMED and len(row) == 4:
-                own = TimedEntry(entry.index, entry.term, row[2], row[1], Moment(*row[3]))
-            elif row[0] == FORMAT_TIMED:
-                own = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[4:]), Moment(*row[3]))
+            elif row[0] in FORMATS_TIMED and len(row) == 4:
+                own = TimedEntry(entry.index, entry.term, row[2], row[1], _moment_of(row))
+            elif row[0] in FORMATS_TIMED:
+                own = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[4:]), _moment_of(row))
                 has_tokens = True
             else:
-                raise LaterVersion(f"a proposal has format {row[0]}, and this one knows up to {FORMAT_TIMED}")
+                raise LaterVersion(
+                    f"a proposal has format {row[0]}, and this one knows up to {FORMAT_REVISED}"
+                )
             places.append(row[1] in keys)
             if places[-1]:
                 mine.append(own)
@@ -321,7 +325,7 @@ class Guarded(Divisible):
     def makes_room(self, data: bytes) -> bool:
         """Of what this host takes on a full disk, as it was proposed."""
         format_, _, data = cbor2.loads(data)[:3]
-        return format_ in (FORMAT, FORMAT_KEYED, FORMAT_TIMED) and self.machine.makes_room(data)
+        return format_ in (FORMAT, FORMAT_KEYED, *FORMATS_TIMED) and self.machine.makes_room(data)
 
     def check_split(self, request: bytes) -> None:
         self.machine.check_split(request)
@@ -402,4 +406,9 @@ def pack(key: bytes, data: bytes, token: Token | None = None) -> bytes:
 
 
 def pack_timed(key: bytes, data: bytes, moment: Moment, token: Token | None = None) -> bytes:
-    return cbor2.dumps((FORMAT_TIMED, key, data, (*moment,), *(token or ())))
+    return cbor2.dumps((moment.format, key, data, (moment.time_ms, moment.seed), *(token or ())))
+
+
+def _moment_of(row: Sequence[Any]) -> Moment:
+    time_ms, seed = row[3]
+    return Moment(time_ms, seed, row[0])

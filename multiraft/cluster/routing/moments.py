@@ -1,17 +1,21 @@
-"""Decides which proposals get a `Moment`. A host of an earlier release would stop the range at one."""
+"""Decides which proposals get a `Moment`, and its format. An older host would stop the range at one."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
+
+import trio
 
 from multiraft.cluster.machine.machines import DIRECTORY, Guarded, pack, pack_timed
 from multiraft.cluster.machine.receipts import Token
 from multiraft.engine.groups.group import Group
 from multiraft.protocols import MOMENTS_PROTOCOL
-from multiraft.runtime.moment import new_moment
+from multiraft.runtime.moment import FORMAT_REVISED, FORMAT_TIMED, new_moment
 
 if TYPE_CHECKING:
     from multiraft.engine.scheduler.scheduler import Scheduler
+
+POLL_S: Final = 0.01
 
 
 def wants_moments(group: Group) -> bool:
@@ -26,6 +30,8 @@ async def takes_moments(group: Group) -> bool:
     """
     if _has_yet_to_meet(group):
         await group.read_barrier()
+    while cast("Scheduler", group.host).upgraded.is_finding_out():  # noqa: ASYNC110 - once, and briefly
+        await trio.sleep(POLL_S)
     directory = group.host.groups.get(DIRECTORY, group)
     return not (group.older_host(MOMENTS_PROTOCOL) or directory.older_host(MOMENTS_PROTOCOL))
 
@@ -38,7 +44,9 @@ def _has_yet_to_meet(group: Group) -> bool:
 def packed(group: Group, key: bytes, data: bytes, token: Token | None = None, *, timed: bool) -> bytes:
     """A proposal that has no room for a moment goes without, as in earlier releases."""
     if timed:
-        proposal = pack_timed(key, data, new_moment(cast("Scheduler", group.host).clocks.now_ms()), token)
+        host = cast("Scheduler", group.host)
+        format_ = FORMAT_REVISED if host.upgraded.are_all() else FORMAT_TIMED
+        proposal = pack_timed(key, data, new_moment(host.clocks.now_ms(), format_), token)
         if len(proposal) <= group.largest_proposal:
             return proposal
     return pack(key, data, token)

@@ -18,6 +18,8 @@ from multiraft.types import DIRECTORY
 
 ASK: Final = "all-upgraded?"
 YES: Final = "all-upgraded"
+ANSWER_S: Final = 0.5
+"""How long a YES may take. There is no other answer."""
 
 
 class Upgraded:
@@ -30,6 +32,8 @@ class Upgraded:
         self._note = note
         self._is_known = note.is_written
         self._is_needed = False
+        self._answer_due: float | None = None
+        """For the first question of `is_finding_out`. From then on, each `look` asks."""
         questions.hears[ASK], questions.hears[YES] = self._asked, self._told
 
     def are_all(self) -> bool:
@@ -38,20 +42,35 @@ class Upgraded:
         self._is_needed = not self._is_known
         return (self._is_known or not peers) and not self._has_older_peer()
 
+    def is_finding_out(self) -> bool:
+        """For a caller that cannot try again later: whether `are_all` is worth a short wait."""
+        if self._is_known:
+            return False
+        now = self._host.clock.now()
+        if self._answer_due is None:
+            self._answer_due = now + ANSWER_S
+            self.look()
+        return self._is_open() and now < self._answer_due and bool(self._questions.neighbours())
+
     def look(self) -> None:
         """Once in each election timeout."""
-        if self._is_known or self._has_older_peer():
-            return
-        peers = self._questions.neighbours()
-        has_met_all = bool(peers) and not self._routes.far and all(peer.protocol for peer in peers)
-        if has_met_all and self._knows_all_members():
-            self._learn()
-        elif self._is_needed:
+        if self._is_open() and (self._is_needed or self._answer_due is not None):
             self._is_needed = False
+            peers = self._questions.neighbours()
             unmet = " ".join(peer.address for peer in peers if not peer.protocol).encode()
             for peer in peers:
                 if peer.connected:
                     self._questions.tell(peer.address, ASK, unmet)
+
+    def _is_open(self) -> bool:
+        """Whether only another host could tell. Learns it if this one has met all."""
+        if self._is_known or self._has_older_peer():
+            return False
+        peers = self._questions.neighbours()
+        has_met_all = bool(peers) and not self._routes.far and all(peer.protocol for peer in peers)
+        if has_met_all and self._knows_all_members():
+            self._learn()
+        return not self._is_known
 
     def _knows_all_members(self) -> bool:
         """A member without state knows only its leader. Hosts may have joined while this one was down."""
@@ -67,7 +86,7 @@ class Upgraded:
         """Without a directory group, this host can speak only for those that share a group with it."""
         own = {each.address.encode() for each in self._questions.neighbours()}
         covers_them = DIRECTORY in self._host.groups or own.issuperset(unmet.split())
-        if self._is_known and covers_them and not self._has_older_peer():
+        if covers_them and not (self._is_open() or self._has_older_peer()):
             self._questions.tell(peer.address, YES, b"")
 
     def _told(self, _peer: Hello, _: bytes) -> None:

@@ -152,7 +152,7 @@ class Scheduler(HostState):
         splits = self.splits = Splits(self, log, questions, environment.departed)
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
-        upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
+        upgraded = self.upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
         snapshots = Snapshots(self, files, committed, access, log, splits, store, questions, upgraded)
         self._snapshots = snapshots
         self.shrinker = LogShrinker(self, store, snapshots)
