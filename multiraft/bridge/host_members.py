@@ -106,3 +106,4 @@ class ClusterMembers(Proxy):
     leader_of = Plain(Cluster.leader_of)
     _open_export = Awaited(Cluster._open_export)
     _read_export = Awaited(Cluster._read_export)
+    _tenant_names = Awaited(Cluster._tenant_names)

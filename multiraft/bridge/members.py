@@ -29,6 +29,7 @@ class ClusterClientMembers(Proxy):
     leader_of = Plain(ClusterClient.leader_of)
     _open_export = Awaited(ClusterClient._open_export)
     _read_export = Awaited(ClusterClient._read_export)
+    _tenant_names = Awaited(ClusterClient._tenant_names)
 
 
 class DatabaseMembers(Proxy):

@@ -25,7 +25,8 @@ from multiraft.cluster.scans import Part, Parts
 from multiraft.config import TlsConfig
 from multiraft.database_errors import Abort
 from multiraft.entries import RangeEntries
-from multiraft.errors import OutcomeUnknown
+from multiraft.errors import MembershipRejected, OutcomeUnknown
+from multiraft.records import UNKNOWN_REQUEST
 from multiraft.remote import wire
 from multiraft.remote.driver import Driver, TrioDriver
 from multiraft.remote.failures import Failed, uncertain
@@ -158,6 +159,20 @@ class ClusterClient:
 
     async def _read_export(self, address: str, name: str, offset: int) -> Any:
         return await self._hosts().repeat(requests.ReadExport(address, name, offset))
+
+    async def _tenant_names(self) -> list[str]:
+        names, has_more = list[str](), True
+        while has_more:
+            try:
+                page, has_more = await self._hosts().repeat(requests.ListTenants(names[-1] if names else ""))
+            except TypeError as error:
+                if UNKNOWN_REQUEST not in str(error):
+                    raise
+                raise MembershipRejected(
+                    "the host runs a version that cannot list tenants: upgrade it to 0.7 or later"
+                ) from None
+            names += page
+        return names
 
     async def _ask_range(self, key: bytes, request: Any) -> Any:
         return self._result(await self._hosts().repeat(requests.QueryPart(key, request)))

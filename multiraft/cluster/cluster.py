@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
@@ -252,6 +253,22 @@ class Cluster(Joining):
     async def _read_export(self, address: str, name: str, offset: int) -> bytes:
         assert self.exports is not None
         return await self.exports.read(address, name, offset)
+
+    async def _tenant_names(self) -> list[str]:
+        """For `Tenant.names`: the ranges of one key, if that is text. Raises: NoLeader."""
+        self._check_program("Tenant.names")
+        await self.host.group(DIRECTORY).read_barrier()
+        deadline = trio.current_time() + self.host.config.leader_wait_s
+        while not self.router.table.complete:  # as just after a restore
+            if trio.current_time() >= deadline:
+                raise NoLeader("not all ranges are in the routing table yet; see the cluster status")
+            await trio.sleep(PAUSE_S)
+        names = []
+        for keys in (row.key_range for row in self.router.table.in_order()):
+            if keys.start and keys.end == keys.start + b"\0":
+                with suppress(UnicodeDecodeError):
+                    names.append(keys.start.decode())
+        return names
 
     def _check_program(self, call: str) -> None:
         if self.runs != PROGRAM:

@@ -82,9 +82,14 @@ class ReadExport(Message, method="read_export"):
         return 0 <= self.offset < 1 << 62
 
 
+class ListTenants(Message, method="tenants"):
+    after: str
+    is_read = True
+
+
 REQUESTS: Final = (
     *(Propose, ProposeMany, Query, QueryPart, FindEnd, Entries),
-    *(CreateRange, DropRange, OpenExport, ReadExport),
+    *(CreateRange, DropRange, OpenExport, ReadExport, ListTenants),
 )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from math import inf
@@ -31,6 +32,8 @@ from multiraft.served.results import ResultBudget
 from multiraft.served.routes import add_routes, refuse_other_clusters
 
 LOGGED_KEY_BYTES: Final = 200
+PAGE_BYTES: Final = 256 << 10
+"""Of the tenants' names in one reply."""
 LAST_CALL_S: Final = QUIET_S + 0.25
 """For so long after a reply, a client's next proposal may arrive without a ping before it."""
 
@@ -129,6 +132,8 @@ class ClusterService(BaseService):
                     return await cluster._read_export(address, name, offset)
                 except MultiraftError as error:  # no other host has it: the client begins anew
                     raise _final(error) from None
+            case requests.ListTenants(after):
+                return _page(await cluster._tenant_names(), after)
             case Greet():
                 return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
             case Ping():
@@ -149,6 +154,15 @@ class ClusterService(BaseService):
         return requests.Located(
             result, row.key_range.start, row.key_range.end, cluster.leader_of(key)
         ).encode()
+
+
+def _page(names: list[str], after: str) -> list[object]:
+    """The next names, at least one if there is any, and whether more follow."""
+    first = end = bisect_right(names, after)
+    size = 0
+    while end < len(names) and size < PAGE_BYTES:
+        size, end = size + len(names[end].encode()) + 1, end + 1
+    return [names[first:end], end < len(names)]
 
 
 def _shown(key: bytes | None) -> str | None:

@@ -97,6 +97,22 @@ class Tenant:
     def __repr__(self) -> str:
         return f"<Tenant {self.name!r}>"
 
+    @staticmethod
+    def names(cluster: Any) -> Any:
+        """Return a sorted list of all tenants' names. Await it if you await the calls of `cluster`.
+
+        It has each tenant that was created before the call, and not dropped.
+
+        Raises:
+            NoLeader: The directory group has no quorum.
+            MembershipRejected: The host that was asked runs 0.6 or earlier.
+        """
+        if not hasattr(cluster, "_tenant_names"):
+            raise TypeError(
+                f"give a cluster from connect_cluster or open_cluster, not {type(cluster).__name__}"
+            )
+        return cluster._tenant_names()
+
     @_awaited_or_blocking
     async def create(self) -> None:
         """Create it, unless it exists."""

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from multiraft import Abort, NoSuchRange, sync
+from multiraft import Abort, MembershipRejected, NoSuchRange, sync
 from multiraft.label import MACHINES, read_label
+from multiraft.sqlite import Tenant
 from tests.formats.record_sql import DROPPED, PHASES, TENANTS, order, serving
 from tests.formats.test_releases import WITH_SQL, extract
 from tests.formats.test_rolling import source  # noqa: F401 - a fixture
@@ -87,3 +88,41 @@ def test_replicas_stay_equal_during_a_rolling_upgrade(tmp_path, source, release)
         assert counts == [3 * allowed, 6 * allowed, 9 * allowed]
         until(lambda: counts.append(write_through_each()) or counts[-1] - counts[-2] == 3 * len(INSERTS))
         assert "1 consistent" in command("check", "--no-repair", "--host", hosts[0].http)
+
+
+@pytest.mark.parametrize("release", ["880f6624"])
+def test_the_rules_of_0_6_hold_until_its_last_host_is_upgraded(tmp_path, source, release):  # noqa: F811, ARG001
+    def start(host, **env):
+        host.start("--machines=multiraft.sqlite:Tenants", "--groups=0", peers=hosts, env=env, cwd=tmp_path)
+
+    def members_left(host):
+        teams = ["CREATE TABLE teams (id INTEGER PRIMARY KEY)", "INSERT INTO teams VALUES (1)"]
+        members = ["CREATE TABLE m (t REFERENCES teams ON DELETE CASCADE)", "INSERT INTO m VALUES (1)"]
+        with sync.connect_cluster([host.http], direct=False, timeout_s=90) as cluster:
+            (db := Tenant(cluster, os.urandom(4).hex())).create()
+            db.batch([*teams, *members, "DROP TABLE teams", *teams], idempotency_key="k")
+            return len(db.query("SELECT * FROM m").rows)
+
+    old = {"MULTIRAFT_BUILD": "python", "PYTHONPATH": str(source)}
+    with serve_hosts(tmp_path, 3) as hosts:
+        for host in hosts:
+            start(host, **old)
+        for host in hosts[:2]:
+            wait_ready(*hosts)
+            host.stop()
+            start(host)
+        wait_ready(*hosts)
+        assert [*map(members_left, hosts)] == [1] * 3
+        assert "3 consistent" in command("check", "--no-repair", "--host", hosts[0].http)
+        with sync.connect_cluster([hosts[0].http], direct=False) as cluster:
+            assert len(Tenant.names(cluster)) == 3
+        with (
+            sync.connect_cluster([hosts[2].http], direct=False) as cluster,
+            pytest.raises(MembershipRejected, match="cannot list tenants"),
+        ):
+            Tenant.names(cluster)
+        hosts[2].stop()
+        start(hosts[2])
+        wait_ready(*hosts)
+        until(lambda: [*map(members_left, hosts)] == [0] * 3)
+        command("check", "--no-repair", "--host", hosts[0].http)

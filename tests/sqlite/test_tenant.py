@@ -86,6 +86,21 @@ def test_statements(cluster):
         db.query(BODIES)
 
 
+def test_tenants_are_listed(cluster):
+    async def in_trio(inner):
+        return await Tenant.names(inner)
+
+    assert Tenant.names(cluster) == []
+    for name in ("é", "b", "gone", "a/b", "a"):
+        Tenant(cluster, name).create()
+    Tenant(cluster, "gone").drop()
+    for start, end in ((b"x", b"y"), (b"\xff", b"\xff\0"), (b"", b"\0")):  # no `Tenant` reaches these
+        cluster.create_range(start, end)
+    assert Tenant.names(cluster) == cluster.run_in_trio(in_trio) == ["a", "a/b", "b", "é"]
+    with pytest.raises(TypeError, match="connect_cluster"):
+        Tenant.names("127.0.0.1:8001")
+
+
 def test_each_script_runs_once_and_whole(cluster):
     db = shop(cluster)
     long = "".join(f"INSERT INTO notes (body) VALUES ('é{number:0300}');\n" for number in range(1000))
@@ -255,6 +270,7 @@ def test_all_clients_a_failover_and_a_backup(tmp_path):
     async def use(connect, name):
         async with connect(addresses) as cluster:
             await (db := Tenant(cluster, name)).create()
+            assert name in await Tenant.names(cluster)
             await db.load(source)
             await db.migrate(SCRIPTS)
             await db.batch([("DELETE FROM notes", ()), (INSERT, [name])])
@@ -300,6 +316,17 @@ def test_all_clients_a_failover_and_a_backup(tmp_path):
             assert db.query(BODIES).rows == [("asyncio",)]
             with pytest.raises(ConfigError, match="no tenant 'other'"):
                 Tenant(cluster, "other").load(tmp_path / "monday")
+
+
+def test_many_names_come_in_pages(tmp_path):
+    names = [f"{number}" + "é" * 50_000 for number in range(7)]
+    with serve_hosts(tmp_path, 1) as hosts:
+        addresses = start_all(hosts, "--machines=multiraft.sqlite:Tenants", "--groups=0")
+        with sync.connect_cluster(addresses) as cluster:
+            assert Tenant.names(cluster) == []
+            for name in names:
+                Tenant(cluster, name).create()
+            assert Tenant.names(cluster) == names
 
 
 def test_check_machine_and_check_cluster_give_entries_moments():
