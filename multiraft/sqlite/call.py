@@ -124,6 +124,10 @@ class Rebuild:
     """By table that is gone and has not got its rows back, the tables whose rows referred to it."""
     origins: dict[str, set[str]] = attrs.Factory(dict)
     """By table, those whose rows it has got, also by way of others."""
+    similar: dict[str, set[str]] = attrs.Factory(dict)
+    """By table that is gone, those that only their names make out as its copies."""
+    refilled: set[str] = attrs.Factory(set)
+    """Tables that it has inserted into since it last dropped them."""
     fetched: set[str] = attrs.Factory(set)
     """Tables whose rows the application may have."""
     has_restored: bool = False
@@ -157,6 +161,8 @@ class Call:
     changes_connection: bool = False
     """It has changed the schema or a pragma, which may yet be undone."""
     has_row_factory: bool = False
+    is_in_script: bool = False
+    """The application gets no rows of the current statement."""
     schema_version: int = 0
     """Before the current statement."""
     concatenating: str = ""

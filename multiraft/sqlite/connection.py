@@ -461,7 +461,14 @@ class Cursor(sqlite3.Cursor):
 
     def executescript(self, script: str, /) -> Self:
         """Unlike that of sqlite3, it stays within the transaction."""
-        has_new_rules = self.connection._current().has_new_rules
+        (call := self.connection._current()).is_in_script = True
+        try:
+            self._run_script(script, has_new_rules=call.has_new_rules)
+        finally:
+            call.is_in_script = False
+        return self
+
+    def _run_script(self, script: str, *, has_new_rules: bool) -> None:
         for statement in self.connection._step(list, text.statements(self._plain(script))):
             if not has_new_rules:
                 self.execute(statement).fetchall()
@@ -471,7 +478,6 @@ class Cursor(sqlite3.Cursor):
                 )
             elif not rules.DUMP_ONLY.match(statement):
                 self.execute(text.without_unistr(statement)).fetchall()
-        return self
 
     def __next__(self) -> Any:
         call = self.connection._current()

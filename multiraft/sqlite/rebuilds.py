@@ -21,7 +21,7 @@ from itertools import pairwise
 from multiraft.database_errors import Abort
 from multiraft.sqlite.call import Again, Call, Rebuild, Statement
 from multiraft.sqlite.codes import WRONG_SQL, code_of
-from multiraft.sqlite.rules import READS, folded
+from multiraft.sqlite.rules import READS, RESERVED, folded
 from multiraft.sqlite.schema import ForeignKey, Rows, Schema
 from multiraft.sqlite.text import quoted, tokens, unquoted
 
@@ -43,12 +43,16 @@ def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
         rebuild.has_copy |= table in rebuild.copied or any(_is_copy(rows, each, table) for each in others)
         return
     _orphan(rows, schema, rebuild, table)
-    for each in others:
-        # What this call has put into a table is known, so there a similar name proves nothing.
-        is_known = table in rebuild.origins.get(each, ())
-        if not is_known and _is_copy(rows, each, table, by_name=each not in rebuild.created):
-            rebuild.origins.setdefault(each, set()).add(table)
-    rebuild.has_copy |= table in rebuild.fetched or any(table in each for each in rebuild.origins.values())
+    rebuild.refilled.discard(table)
+    rebuild.has_copy |= table in rebuild.fetched
+    for each in (name for name in others if not name.startswith(RESERVED)):
+        origins = rebuild.origins.setdefault(each, set())
+        if table not in origins and _is_copy(rows, each, table):
+            if _is_copy(rows, each, table, by_name=False):
+                origins.add(table)
+            else:
+                rebuild.similar.setdefault(table, set()).add(each)
+        rebuild.has_copy |= table in origins
 
 
 def _orphan(rows: Rows, schema: Schema, rebuild: Rebuild, table: str) -> None:
@@ -67,9 +71,10 @@ def follow_rows(rows: Rows, schema: Schema, call: Call, statement: Statement) ->
         _follow_renaming(rows, schema, rebuild, *names)
     elif statement.dropped:
         origins.pop(statement.dropped, None)
-    elif statement.actions <= READS:
+    elif statement.actions <= READS and not call.is_in_script:
         rebuild.fetched |= statement.read
     elif sqlite3.SQLITE_INSERT in statement.actions:
+        rebuild.refilled |= statement.written
         filled = statement.written | ({statement.created} - {""})
         sources = _sources(statement) - filled
         # The name of a table that is gone now means another one.
@@ -132,12 +137,13 @@ def _is_copy(rows: Rows, other: str, table: str, *, by_name: bool = True) -> boo
     shared = rows(
         "SELECT name FROM pragma_table_info(?) INTERSECT SELECT name FROM pragma_table_info(?)", other, table
     )
-    if len(shared) < (1 if table in other or other in table else 2):
+    is_similar = by_name and (table in other or other in table)
+    if len(shared) < (1 if is_similar else 2):
         return False
     columns = ", ".join(f"CAST({quoted(name)} AS TEXT)" for (name,) in shared)
     both = " INTERSECT ".join(f"SELECT {columns} FROM {quoted(each)}" for each in (other, table))
-    is_twin = (table in other or other in table) and _count(rows, other) == _count(rows, table) > 0
-    return (by_name and is_twin) or bool(rows(f"{both} LIMIT 1"))
+    is_twin = is_similar and _count(rows, other) == _count(rows, table) > 0
+    return is_twin or bool(rows(f"{both} LIMIT 1"))
 
 
 def lacks_parent(call: Call, error: BaseException) -> bool:
@@ -172,6 +178,9 @@ def _is_meant(call: Call) -> bool:
 
 
 def _may_rebuild(rebuild: Rebuild) -> bool:
+    for table in rebuild.orphans.keys() & rebuild.similar:
+        if table not in rebuild.refilled or rebuild.similar[table] & rebuild.origins.get(table, set()):
+            return True
     return rebuild.has_restored or rebuild.has_copy or not rebuild.renamed.isdisjoint(rebuild.orphans)
 
 

@@ -13,6 +13,7 @@ CREATE TABLE members (name TEXT PRIMARY KEY, team INTEGER DEFAULT 2 REFERENCES t
 CREATE TABLE badges (member REFERENCES members ON DELETE CASCADE);
 CREATE TABLE log (v); CREATE TABLE wanted (title); CREATE TABLE other (v);
 CREATE TRIGGER gone AFTER DELETE ON members BEGIN INSERT INTO log VALUES (old.name); END;
+CREATE TABLE default_teams (id, name); INSERT INTO default_teams VALUES (1, 'a'), (2, 'b');
 INSERT INTO wanted VALUES ('x'), ('y'), ('z');
 INSERT INTO teams (name) VALUES ('guests'), ('interns');
 INSERT INTO members VALUES ('ann', 1), ('bob', 2); INSERT INTO badges VALUES ('ann')"""
@@ -47,6 +48,8 @@ BOTH = [("ann", 1), ("bob", 2)]
         REMAKE
         + FILL
         + "INSERT INTO other SELECT id FROM teams; INSERT INTO teams (name) SELECT v FROM other;",
+        "INSERT INTO members SELECT 'cy', max(id) FROM teams;" + REMAKE + FILL,
+        "SELECT count() FROM teams;" + REMAKE + FILL,
         "ALTER TABLE other RENAME TO another;" + REMAKE + FILL,
         "DELETE FROM members WHERE name = 'ann'; INSERT INTO members VALUES ('ann', 1);" + REMAKE + FILL,
         "SAVEPOINT s; DROP TABLE teams; ROLLBACK TO s; RELEASE s; DELETE FROM teams;" + FILL,
@@ -81,6 +84,7 @@ def through_python(db):
         "DROP TABLE teams; ALTER TABLE new_teams RENAME TO teams",
         f"PRAGMA legacy_alter_table = ON; ALTER TABLE teams RENAME TO x; CREATE TABLE teams {COLUMNS};"
         f"{FILL} DROP TABLE x",
+        REMAKE + "INSERT INTO teams SELECT * FROM default_teams",
         through_python,
     ],
 )
