@@ -114,7 +114,40 @@ class Hosts:
         lane, extra_s = (POLLS, wire.POLL_S) if request.is_poll else (CALLS, 0)
         sent = Request(request, lane, retry.attempt_s + extra_s, retry.wait_s)
         sent.called_at = retry.called_at
+        if not retry.wait_s:
+            sent.when_overdue = self._copied
         return self.link_for(request, retry).call(sent)
+
+    async def _copied(self, link: Link, first: Request) -> Any:
+        """Whenever all copies are overdue, send one to a further host. The earlier ones keep waiting, as
+        their hosts may well be the first to finish."""
+        copies = {link: first}
+        try:
+            while (answered := self._answered(copies)) is None:
+                waiting = [each for each in copies.values() if not each.is_done]
+                if not waiting:
+                    assert isinstance(first.error, Failed)
+                    first.error.is_unknown |= len(copies) > 1  # another copy may have been applied
+                    raise first.error
+                asked = {each.host for each in copies}
+                host = next((each for each in self.remote.failover.hosts if each not in asked), None)
+                if host is not None and all(each.is_overdue for each in waiting):
+                    copy = copies[spare := self._link_to(host)] = Request(
+                        first.message, CALLS, self.remote.attempt_s
+                    )
+                    copy.when_overdue = first.when_overdue
+                    spare.start(copy)
+                    continue
+                signal = self.driver.signal()
+                for copy in waiting:
+                    copy.signal = signal
+                await signal
+            if answered.error is not None:
+                raise answered.error
+            return answered.result
+        finally:
+            for each, copy in copies.items():
+                each.abandon(copy)
 
     async def _hedged(self, request: Message, retry: Retry) -> Any:
         """Send a copy to another host every `hedge_s`, until one is answered or the first one fails.

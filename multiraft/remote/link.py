@@ -5,6 +5,7 @@
 3. Time is counted in ticks of a timer, so a client that was stalled itself does not blame its host.
 4. Pings that find the host ready extend deadlines, and so do results that needed a leader: the request waits
    in a queue or for a lock, or runs a slow function. While the host works on a long call, that has no limit.
+   Its machine may hang, so a request that can be repeated becomes *overdue*, and is copied to another host.
 5. A request that cannot be repeated outlasts its deadline. Its link fails for new calls, but stays open.
 """
 
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Container
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -62,7 +63,9 @@ class Request:
     """When its caller began to wait, which may have been in an earlier queue. By default `queued_at`."""
     queued_at = sent_at = deadline = 0.0
     signal: Signal | None = None
-    is_done = is_abandoned = False
+    is_done = is_abandoned = is_overdue = False
+    when_overdue: Callable[[Link, Request], Awaitable[Any]] | None = None
+    """Takes over the waiting for a request that can be repeated."""
     result: Any = None
     error: Exception | None = None
     connection: HttpConnection | None = None
@@ -124,6 +127,8 @@ class Link:
         except BaseException:
             self.abandon(request)
             raise
+        if request.is_overdue and request.when_overdue is not None:
+            return await request.when_overdue(self, request)
         if request.error is not None:
             raise request.error
         return request.result
@@ -390,12 +395,30 @@ class Link:
             remote.failover.lost(self.host)
         elif hello.get("ready"):
             remote.failover.lost(self.host, is_lost=False)
-            for request in self._sent.values() if hello.get("working") else ():
-                if request.lane in (CALLS, READS):
-                    request.sent_at = self._now
+            if hello.get("working"):
+                self._keep_waiting(hello.get("occupied"))
             self._extend_deadlines()
         self._ask_for_hints(hello)
         self._flush_soon()
+
+    def _keep_waiting(self, occupied: Sequence[tuple[bytes, bytes | None]] | None) -> None:
+        """`occupied`: the host has no free thread, and queries of these spans are among what it runs."""
+        late_at = time.monotonic() - self._remote.timeout_s
+        for request in self._sent.values():
+            if request.lane not in (CALLS, READS):
+                continue
+            request.sent_at, key = self._now, request.message.routing_key()
+            # An early copy of the long query itself would only occupy another host too.
+            may_be_running = (
+                request.message.is_read
+                and key is not None
+                and any(start <= key and (end is None or key < end) for start, end in occupied or ())
+            )
+            is_due = request.queued_at <= late_at or (occupied is not None and not may_be_running)
+            if is_due and request.when_overdue is not None and not request.is_overdue:
+                request.is_overdue = True
+                if request.signal is not None:
+                    wake(request.signal)
 
     def _ask_for_hints(self, hello: Hello) -> None:
         direct = self._remote.direct

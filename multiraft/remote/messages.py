@@ -99,6 +99,7 @@ class Hello(TypedDict, total=False):
     withdraws: bool
     peeks: bool
     working: bool
+    occupied: list[tuple[bytes, bytes | None]] | None
 
 
 class Hint(Record):

@@ -115,7 +115,12 @@ class ClusterService(BaseService):
         Nothing but a state machine keeps one for longer than `leader_wait_s`.
         """
         is_long = next(iter(self._began.values()), inf) + LONG_S <= trio.current_time()
-        return is_long and not self._host.upper.engine.has_hung_machine()
+        return (is_long or bool(self._host.slow_groups)) and not self._host.upper.engine.has_hung_machine()
+
+    def _occupied(self) -> list[tuple[bytes, bytes | None]] | None:
+        if (groups := self._host.upper.engine.occupied()) is None:
+            return None
+        return [(each.start, each.end) for each in map(self._node.cluster.router.keys_of, groups) if each]
 
     async def _run(self, request: Message) -> Any:
         cluster = self._node.cluster
@@ -155,7 +160,11 @@ class ClusterService(BaseService):
                 return _page(await cluster._tenant_names(), after)
             case Greet():
                 hello, most = await self._hello(), self._host.config.max_proposal_bytes
-                return hello | {"proposal_bytes": most, "working": self._is_working()}
+                return hello | {
+                    "proposal_bytes": most,
+                    "working": self._is_working(),
+                    "occupied": self._occupied(),
+                }
             case Ping():
                 return None
         raise TypeError(UNKNOWN_REQUEST)

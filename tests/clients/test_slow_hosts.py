@@ -102,6 +102,21 @@ async def test_a_call_waits_while_its_host_works_on_it(fleet, monkeypatch, is_hi
         assert sum(isinstance(each, requests.Propose) for each in calls) == 1
 
 
+@pytest.mark.parametrize(
+    ("occupied", "seconds"), [(None, 30), ([], 0), ([(b"a", b"b")], 0), ([(b"a", None)], 30)]
+)
+@simulated
+async def test_a_query_that_a_working_host_keeps_is_copied_to_another(fleet, monkeypatch, occupied, seconds):
+    async with journal(fleet, monkeypatch, False) as (cluster, network, leader):
+        monkeypatch.setattr(service := network.service(leader), "_occupied", lambda: occupied)
+        delay(service, monkeypatch, lambda each: 500 * isinstance(each, requests.Query))
+        began = trio.current_time()
+        assert await cluster.query(b"k", 0) == [b"first"]
+        assert seconds < trio.current_time() - began < seconds + 6
+        with trio.fail_after(1):
+            await cluster.query(b"k", 0)
+
+
 @simulated
 async def test_a_host_that_freezes_during_a_long_call_is_given_up_as_any_other(fleet, monkeypatch):
     async with journal(fleet, monkeypatch, False) as (cluster, network, leader):

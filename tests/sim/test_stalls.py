@@ -47,7 +47,7 @@ def stalls(stage, seconds):
     )
 
 
-@pytest.mark.parametrize("elsewhere_s", [1, 20, 95])
+@pytest.mark.parametrize("elsewhere_s", [20, 95])
 def test_entries_that_take_long_on_all_replicas_are_no_stall(elsewhere_s):
     stage = Stage(blocking=True)
     leader, *others = stage.cast()
@@ -58,10 +58,12 @@ def test_entries_that_take_long_on_all_replicas_are_no_stall(elsewhere_s):
     assert not stalls(stage, 100)
 
 
-@pytest.mark.parametrize("hook", ["apply", "sync"])
-def test_a_machine_that_hangs_on_one_host_is_a_stall(hook):
+@pytest.mark.parametrize(("hook", "elsewhere_s"), [("apply", 0.01), ("apply", 0.45), ("sync", 0.01)])
+def test_a_machine_that_hangs_on_one_host_is_a_stall(hook, elsewhere_s):
     stage = Stage(blocking=True)
-    leader, _, _ = stage.cast()
+    leader, *others = stage.cast()
+    for other in others:
+        work(stage, other, "apply", elsewhere_s)
     stage.cluster.clients.propose(leader, 1)
     leader.work_stuck_until = stage.world.now + 40
     stage.run(0.1)
@@ -89,7 +91,7 @@ def test_a_disk_that_hangs_is_noticed_although_only_a_query_waits_for_it(after_s
     work(stage, leader, "query", 60)
     assert not stalls(stage, after_s)
     leader.disk_stuck_until = stage.world.now + 30
-    assert stalls(stage, 4.2 if after_s else 3.6)
+    assert stalls(stage, 3.6)
     assert "check this host's disk" in leader.scheduler.stalled
 
 

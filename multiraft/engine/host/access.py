@@ -6,6 +6,7 @@ from multiraft.engine.groups.host_state import Replies
 from multiraft.engine.host.calls import Calls
 from multiraft.engine.host.handover import has_lagging_target, transfer_all
 from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.types import GroupId
 
 
 class EngineAccess:
@@ -27,6 +28,13 @@ class EngineAccess:
     def has_hung_machine(self) -> bool:
         """Whether a state machine is stuck here with entries that another replica has applied quickly."""
         return bool(self._scheduler.stalls.hung.groups)
+
+    def occupied(self) -> list[GroupId] | None:
+        """If long calls leave no thread for other state machines: the groups among them that run queries."""
+        scheduler = self._scheduler
+        if scheduler.stalls.occupied_s < scheduler.config.stall_timeout_s:
+            return None
+        return [call.group for call in [*scheduler.guard.running] if call.hook == "query"]
 
     def unsent_answer_bytes(self) -> int:
         """The size of the answers to other hosts that wait for room on their links."""

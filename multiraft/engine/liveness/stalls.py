@@ -45,8 +45,7 @@ MACHINES: Final = (MACHINE_CALL, POOL_CALLS)
 DISK_HOOKS: Final = ("sync", WRITING)
 """Calls that do nothing but write. So does the end of a shared store's `batch()`."""
 PROBE_PART: Final = 0.1
-PROBE_S: Final = 1.0
-"""Once no thread has been free for that part of `stall_timeout_s`, an idle log is written this often."""
+"""While no thread is free, an idle log is written once in this part of `stall_timeout_s`."""
 
 log = get_logger("multiraft")
 
@@ -155,9 +154,10 @@ class Stalls:
 
     def _probe_disk(self, now: float) -> None:
         host = self._host
-        is_due = self.occupied_s >= PROBE_PART * host.config.stall_timeout_s and now >= self._probe_at
+        every_s = PROBE_PART * host.config.stall_timeout_s
+        is_due = self.occupied_s >= every_s and now >= self._probe_at
         if is_due and not (self._log.under_way or host.disk_full):
-            self._probe_at = now + PROBE_S
+            self._probe_at = now + every_s
             group = next((each for each in host.groups.values() if each.failed is None), None)
             if group is not None:
                 host.call_soon(partial(self._write_again, group))
