@@ -59,6 +59,7 @@ def _note(statement: Statement, action: int, first: str, second: str, source: st
         statement.triggers_update |= source is not None
     elif action == sqlite3.SQLITE_READ:
         statement.read.add(rules.folded(first))
+        statement.reads_values |= bool(second)
     elif action == sqlite3.SQLITE_CREATE_TABLE:
         statement.created = statement.created or rules.folded(first)
     elif action == sqlite3.SQLITE_ALTER_TABLE:

@@ -89,6 +89,8 @@ class Statement:
     updated: set[tuple[str, str]] = attrs.Factory(set)
     """Tables and columns."""
     read: set[str] = attrs.Factory(set)
+    reads_values: bool = False
+    """Unlike `SELECT count()`."""
     triggers_update: bool = False
     targets: set[str] = attrs.Factory(set)
     """Tables that it changes in any way, or defines a trigger on."""
@@ -113,7 +115,7 @@ class Rebuild:
     copied: set[str] = attrs.Factory(set)
     """Tables from which it has selected rows into another."""
     has_copy: bool = False
-    """A dropped table has a copy, or the application may have one."""
+    """A dropped table has a copy, as far as release 0.6 can tell."""
     renamed: set[str] = attrs.Factory(set)
     """The old and new names of tables."""
     has_spared: bool = False
@@ -130,6 +132,14 @@ class Rebuild:
     """Tables that it has inserted into since it last dropped them."""
     fetched: set[str] = attrs.Factory(set)
     """Tables whose rows the application may have."""
+    samples: dict[str, list[dict[bytes, bytes]]] = attrs.Factory(dict)
+    """By table that is gone, the first values of some columns, each by its row's key."""
+    updated: set[tuple[str, str]] = attrs.Factory(set)
+    """Tables and columns."""
+    emptied: set[str] = attrs.Factory(set)
+    """Tables that have lost all their references to one that is gone."""
+    may_restore: bool = False
+    """The rows of a dropped table are in another one, or the application may have them."""
     has_restored: bool = False
     """A table that was gone has got its rows back."""
     has_passive_key: bool = False
@@ -162,7 +172,7 @@ class Call:
     """It has changed the schema or a pragma, which may yet be undone."""
     has_row_factory: bool = False
     is_in_script: bool = False
-    """The application gets no rows of the current statement."""
+    """No later statement can be given the rows of the current one."""
     schema_version: int = 0
     """Before the current statement."""
     concatenating: str = ""

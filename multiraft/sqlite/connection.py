@@ -89,6 +89,10 @@ class Connection(sqlite3.Connection):
         self.own(sql)
         self._forget()
 
+    def begin_batch(self) -> None:
+        """Within `lent`: all statements of this call were fixed before it began, like those of a script."""
+        self._current().is_in_script = True
+
     def own_script(self, sql: str) -> None:
         sqlite3.Cursor(self).executescript(sql)
 

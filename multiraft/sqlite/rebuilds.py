@@ -8,7 +8,8 @@ A call that merely drops the table is repeated once more, and then runs the keys
 
 Release 0.6 noticed such a call only by rows that refer to nothing. There are none if the table is made again
 with other rows that have the same keys. So the revised rules follow the rows from table to table, and a table
-is rebuilt only if its own rows come back. A call that is in doubt, or does both, is refused.
+is rebuilt only if its own rows come back. Where that trail is lost, their values are compared. A call that
+may be a rebuild, and yet would hand rows on to others, is refused.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections import Counter
-from itertools import pairwise
+from itertools import pairwise, product, starmap
+from typing import Final
 
 from multiraft.database_errors import Abort
 from multiraft.sqlite.call import Again, Call, Rebuild, Statement
@@ -24,6 +26,15 @@ from multiraft.sqlite.codes import WRONG_SQL, code_of
 from multiraft.sqlite.rules import READS, RESERVED, folded
 from multiraft.sqlite.schema import ForeignKey, Rows, Schema
 from multiraft.sqlite.text import quoted, tokens, unquoted
+
+SAMPLE_ROWS: Final = 1000
+SAMPLE_CHARACTERS: Final = 40
+SAMPLE_COLUMNS: Final = """
+SELECT CAST(c.name AS BLOB), iif(k."to" IS NULL, c.pk = 1, lower(k."to") = lower(c.name)) AS is_key
+FROM (SELECT 1 FROM sqlite_master WHERE rootpage AND lower(name) = ?1), pragma_table_info(?1) c, (
+    SELECT "to" FROM pragma_foreign_key_list(?2) WHERE lower("table") = ?3 ORDER BY id, seq LIMIT 1
+) k WHERE is_key OR c.dflt_value IS NULL ORDER BY is_key DESC, c.cid LIMIT 30"""
+"""Of a table, beginning with the one that a child refers to. A default would be the same in other rows."""
 
 
 def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
@@ -39,12 +50,12 @@ def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
     others = tables - schema.search_parts - {table}
     if table not in children:  # otherwise its copy refers to it too
         others -= children
+    rebuild.has_copy |= table in rebuild.copied or any(_is_copy(rows, each, table) for each in others)
     if not call.has_revised_rules:
-        rebuild.has_copy |= table in rebuild.copied or any(_is_copy(rows, each, table) for each in others)
         return
-    _orphan(rows, schema, rebuild, table)
+    _orphan(rows, schema, rebuild, table, table)
     rebuild.refilled.discard(table)
-    rebuild.has_copy |= table in rebuild.fetched
+    rebuild.may_restore |= table in rebuild.fetched
     for each in (name for name in others if not name.startswith(RESERVED)):
         origins = rebuild.origins.setdefault(each, set())
         if table not in origins and _is_copy(rows, each, table):
@@ -52,43 +63,82 @@ def before_drop(rows: Rows, schema: Schema, call: Call, table: str) -> None:
                 origins.add(table)
             else:
                 rebuild.similar.setdefault(table, set()).add(each)
-        rebuild.has_copy |= table in origins
+        rebuild.may_restore |= table in origins
 
 
-def _orphan(rows: Rows, schema: Schema, rebuild: Rebuild, table: str) -> None:
-    """The table of this name is about to go, or has just been renamed."""
+def _orphan(rows: Rows, schema: Schema, rebuild: Rebuild, table: str, now: str) -> None:
+    """The table of this name is about to go, or has just been renamed to `now`."""
     keys = _used_keys(rows, schema, table)
     rebuild.has_passive_key |= not all(key.acts for key in keys)
     if keys:
         rebuild.orphans.setdefault(table, set()).update(key.child for key in keys)
+        rebuild.samples.setdefault(table, _sample(rows, keys[0], now))
 
 
 def follow_rows(rows: Rows, schema: Schema, call: Call, statement: Statement) -> None:
     """After each statement of an attempt without foreign keys, under the revised rules."""
     rebuild = call.rebuild
     origins = rebuild.origins
+    rebuild.updated |= statement.updated
     if names := _renaming(statement):
         _follow_renaming(rows, schema, rebuild, *names)
     elif statement.dropped:
         origins.pop(statement.dropped, None)
-    elif statement.actions <= READS and not call.is_in_script:
-        rebuild.fetched |= statement.read
+    elif statement.actions <= READS and statement.reads_values and not call.is_in_script:
+        rebuild.fetched |= _with_origins(rebuild, statement.read)
     elif sqlite3.SQLITE_INSERT in statement.actions:
         rebuild.refilled |= statement.written
         filled = statement.written | ({statement.created} - {""})
-        sources = _sources(statement) - filled
-        # The name of a table that is gone now means another one.
-        found = (sources - rebuild.orphans.keys()).union(*(origins.get(each, ()) for each in sources))
+        found = _with_origins(rebuild, _sources(statement) - filled)
         for table in filled:
             origins.setdefault(table, set()).update(found)
+            if not rebuild.fetched <= origins[table] and _binds_keys(rows, statement, table):
+                origins[table] |= rebuild.fetched
     for table, children in [*rebuild.orphans.items()]:
         if sqlite3.SQLITE_DELETE in statement.actions and (changed := children & statement.targets):
             emptied = changed - {key.child for key in _used_keys(rows, schema, table)}
+            rebuild.emptied |= emptied
             children -= emptied.difference(*origins.values())  # rows with a copy may come back
         is_restored = table in origins.get(table, ())
         rebuild.has_restored |= is_restored
         if is_restored or not children:
             del rebuild.orphans[table]
+
+
+def _with_origins(rebuild: Rebuild, tables: set[str]) -> set[str]:
+    """The name of a table that is gone now means another one."""
+    return (tables - rebuild.orphans.keys()).union(*(rebuild.origins.get(each, ()) for each in tables))
+
+
+def _binds_keys(rows: Rows, statement: Statement, table: str) -> bool:
+    """Whether an INSERT has parameters, and does not leave the primary key to SQLite."""
+    names = _names(statement.sql)
+    if table not in names[:-1] or not re.search("[?:@$]", unquoted(statement.sql)):
+        return False
+    key = rows("SELECT CAST(lower(name) AS BLOB) FROM pragma_table_info(?) WHERE pk", table)
+    return names[names.index(table) + 1] != "(" or all(_text(name) in names for (name,) in key)
+
+
+def _sample(rows: Rows, key: ForeignKey, table: str) -> list[dict[bytes, bytes]]:
+    """`table` is the parent's present name."""
+    columns = rows(SAMPLE_COLUMNS, table, key.child, key.parent)
+    if not (columns and columns[0][1]):
+        return []
+    names = [quoted(_text(name)) for name, _ in columns]
+    values = ", ".join(f"CAST(lower(substr({each}, 1, {SAMPLE_CHARACTERS})) AS BLOB)" for each in names)
+    found = rows(f"SELECT {values} FROM {quoted(table)} ORDER BY {names[0]}, {values} LIMIT {SAMPLE_ROWS}")
+    return [{row[0]: row[at] for row in found} for at in range(len(names))]
+
+
+def _is_same_column(old: dict[bytes, bytes], new: dict[bytes, bytes]) -> bool:
+    """It must tell rows apart. A number that is the key does not, as SQLite hands those out again."""
+    keys = old.keys() & new.keys()
+    values = {old[key] for key in keys if old[key] and not (old[key] == key and key.isdigit())}
+    return 2 * len(values) > len(keys) and all(old[key] == new[key] for key in keys)
+
+
+def _text(name: bytes) -> str:
+    return name.decode(errors="replace")
 
 
 def _follow_renaming(rows: Rows, schema: Schema, rebuild: Rebuild, old: str, new: str) -> None:
@@ -99,7 +149,7 @@ def _follow_renaming(rows: Rows, schema: Schema, rebuild: Rebuild, old: str, new
         rebuild.origins[new].add(new)
     if old in rebuild.orphans:
         rebuild.orphans[new] = rebuild.orphans.pop(old)
-    _orphan(rows, schema, rebuild, old)  # with legacy_alter_table, keys keep the old name
+    _orphan(rows, schema, rebuild, old, new)  # with legacy_alter_table, keys keep the old name
 
 
 def _sources(statement: Statement) -> set[str]:
@@ -181,19 +231,44 @@ def _may_rebuild(rebuild: Rebuild) -> bool:
     for table in rebuild.orphans.keys() & rebuild.similar:
         if table not in rebuild.refilled or rebuild.similar[table] & rebuild.origins.get(table, set()):
             return True
-    return rebuild.has_restored or rebuild.has_copy or not rebuild.renamed.isdisjoint(rebuild.orphans)
+    return rebuild.has_restored or rebuild.may_restore or not rebuild.renamed.isdisjoint(rebuild.orphans)
 
 
 def _only_drops(schema: Schema, call: Call, *, has_violations: bool) -> bool:
     rebuild = call.rebuild
-    if not call.has_revised_rules:
-        return has_violations and not (rebuild.has_copy or rebuild.renamed)
-    if _may_rebuild(rebuild) or not rebuild.has_spared:
+    if has_violations and not (rebuild.has_copy or rebuild.renamed):
+        return True
+    if not call.has_revised_rules or _may_rebuild(rebuild) or not rebuild.has_spared:
         return False
     if rebuild.orphans:  # a table that stays away may live on under another name
         return not rebuild.renamed or rebuild.orphans.keys() <= {each.table for each in schema.definitions}
     # SQLite refuses to drop a table before those with passive keys to it. If these go too, that does no harm.
     return not rebuild.renamed and (has_violations or not rebuild.has_passive_key)
+
+
+def _excuse(rows: Rows, schema: Schema, rebuild: Rebuild) -> None:
+    """Forget the orphans that do no harm. Each of them refers to some row."""
+    used = {table: _used_keys(rows, schema, table) for table in sorted(rebuild.orphans)}
+    for table, keys in used.items():
+        # A table that is just filled anew runs its actions, whatever its rows are.
+        if _may_rebuild(rebuild) or rebuild.origins.get(table) or not any(key.acts for key in keys):
+            pairs = product(rebuild.samples.get(table, ()), _sample(rows, keys[0], table))
+            if any(starmap(_is_same_column, pairs)):
+                rebuild.has_restored = True
+                del rebuild.orphans[table]
+    for table, keys in used.items():
+        if _may_rebuild(rebuild) and all(_is_intended(rows, schema, rebuild, key) for key in keys):
+            rebuild.has_restored = True
+            rebuild.orphans.pop(table, None)
+
+
+def _is_intended(rows: Rows, schema: Schema, rebuild: Rebuild, key: ForeignKey) -> bool:
+    """Whether the call has set these references itself, or SQLite would keep them too."""
+    is_new = key.child in rebuild.emptied and key.child not in rebuild.origins.get(key.child, ())
+    if is_new or (key.child, folded(key.column)) in rebuild.updated:
+        return True
+    sql = "".join(each.sql for each in schema.definitions if (each.kind, each.table) == ("table", key.child))
+    return not key.acts and ("deferred" in _names(sql) or bool(rows("PRAGMA defer_foreign_keys")[0][0]))
 
 
 def check_keys(rows: Rows, schema: Schema, call: Call, added: Counter[str]) -> None:
@@ -203,6 +278,8 @@ def check_keys(rows: Rows, schema: Schema, call: Call, added: Counter[str]) -> N
         rebuild.orphans = {
             name: each for name, each in rebuild.orphans.items() if _used_keys(rows, schema, name)
         }
+        if not added:
+            _excuse(rows, schema, rebuild)
         if _only_drops(schema, call, has_violations=bool(added)):
             raise Again(keys_off=False, drops_cascade=True)
         if rebuild.orphans and not added:

@@ -38,6 +38,7 @@ class Tenants(SqliteMachine):
         ours = cast("Connection", db)
         match cbor.loads(entry.data):
             case ["batch", statements]:
+                ours.begin_batch()
                 return [_run(db, each) for each in statements]
             case ["migrate", version, script]:
                 return self._migrate(ours, version, script)

@@ -21,6 +21,8 @@ CASCADE = SCHEMA.format("ON DELETE CASCADE")
 COLUMNS = "(id INTEGER PRIMARY KEY, name TEXT)"
 REMAKE = f"DROP TABLE IF EXISTS Teams; CREATE TABLE teams {COLUMNS};"
 FILL = "INSERT INTO teams (name) VALUES ('owners'), ('billing'), ('staff');"
+SAME = "INSERT INTO teams VALUES (1, 'guests'), (2, 'interns');"
+BACKUP = "CREATE TABLE kept AS SELECT * FROM teams;"
 REBUILD = (
     "CREATE TABLE n (name TEXT PRIMARY KEY, team REFERENCES {} ON DELETE CASCADE);"
     "INSERT INTO n SELECT * FROM members; DROP TABLE members; ALTER TABLE n RENAME TO members;"
@@ -41,7 +43,7 @@ BOTH = [("ann", 1), ("bob", 2)]
     [
         REMAKE + FILL,
         REMAKE + FILL + REMAKE + FILL,
-        REMAKE + "INSERT INTO teams VALUES (1, 'guests'), (2, 'interns');",
+        REMAKE + "INSERT INTO teams VALUES (1, 'owners'), (2, 'interns');",
         REMAKE + "INSERT INTO teams (name) SELECT title FROM wanted;",
         REMAKE + FILL + "INSERT INTO members VALUES ('ann', 3);",
         REMAKE + FILL + "CREATE INDEX i ON teams (name); SELECT * FROM teams;",
@@ -71,8 +73,21 @@ def test_a_table_that_is_made_again_hands_on_no_rows(timed, action, script):
 
 
 def through_python(db):
-    teams = db.execute("SELECT * FROM teams").fetchall()
+    teams = [(key, name + "!") for key, name in db.execute("SELECT * FROM teams")]
     db.executescript(REMAKE).executemany("INSERT INTO teams VALUES (?, ?)", teams)
+
+
+def fetching(query, script):
+    def run(db):
+        db.execute(query).fetchall()
+        db.executescript(script)
+
+    return run
+
+
+def renumbering(db):
+    teams = db.execute("SELECT name FROM teams ORDER BY name DESC").fetchall()
+    db.executescript(REMAKE).executemany("INSERT INTO teams (name) VALUES (?)", teams)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +100,7 @@ def through_python(db):
         f"PRAGMA legacy_alter_table = ON; ALTER TABLE teams RENAME TO x; CREATE TABLE teams {COLUMNS};"
         f"{FILL} DROP TABLE x",
         REMAKE + "INSERT INTO teams SELECT * FROM default_teams",
-        through_python,
+        renumbering,
     ],
 )
 def test_a_call_that_may_also_rebuild_is_refused(timed, script):
@@ -97,6 +112,18 @@ def test_a_call_that_may_also_rebuild_is_refused(timed, script):
     ("earlier", "script"),
     [
         ("", "PRAGMA foreign_keys = OFF;" + REMAKE + FILL),
+        ("", through_python),
+        ("", REBUILD.format("teams") + REMAKE + SAME),
+        (
+            "CREATE TABLE stash AS SELECT id AS a, upper(name) AS b FROM teams",
+            REMAKE + "INSERT INTO teams SELECT * FROM stash",
+        ),
+        (
+            "",
+            "CREATE TABLE n (id INTEGER PRIMARY KEY, title, size);"
+            "INSERT INTO n VALUES (1, 'guests', 4), (2, 'interns', 5);"
+            "DROP TABLE teams; ALTER TABLE n RENAME TO teams",
+        ),
         ("CREATE TABLE kept AS SELECT * FROM teams", REMAKE + "INSERT INTO teams SELECT * FROM main.kept"),
         (
             "CREATE TABLE tmp (key INTEGER PRIMARY KEY, title); INSERT INTO tmp SELECT * FROM teams",
@@ -126,8 +153,40 @@ def test_a_call_that_may_also_rebuild_is_refused(timed, script):
 )
 def test_rows_stay_with_a_table_that_comes_back(timed, earlier, script):
     timed.script(f"{CASCADE}; {earlier}")
-    timed.script(script)
+    timed.propose(script) if callable(script) else timed.script(script)
     assert timed.ask(MEMBERS) == BOTH
+
+
+@pytest.mark.parametrize(
+    ("action", "script", "members"),
+    [
+        ("", REMAKE + SAME, BOTH),
+        ("ON DELETE CASCADE", REMAKE + SAME, []),
+        ("DEFERRABLE INITIALLY DEFERRED", BACKUP + REMAKE + FILL, BOTH),
+        ("", "PRAGMA defer_foreign_keys = ON;" + BACKUP + REMAKE + FILL, BOTH),
+        (
+            "ON DELETE CASCADE",
+            BACKUP + REMAKE + FILL + "UPDATE members SET team = 3",
+            [("ann", 3), ("bob", 3)],
+        ),
+        (
+            "ON DELETE CASCADE",
+            f"{BACKUP} CREATE TABLE m AS SELECT * FROM members; {REMAKE} {FILL}"
+            "DELETE FROM badges; DELETE FROM members; INSERT INTO members VALUES ('cy', 1)",
+            [("cy", 1)],
+        ),
+        (
+            "ON DELETE CASCADE",
+            fetching("SELECT * FROM teams", "DROP TABLE default_teams; DROP TABLE teams"),
+            [],
+        ),
+        ("ON DELETE CASCADE", fetching("SELECT count(*) FROM teams", REMAKE + FILL), []),
+    ],
+)
+def test_a_drop_that_hands_on_no_rows_by_mistake_is_not_refused(timed, action, script, members):
+    timed.script(SCHEMA.format(action))
+    timed.propose(script) if callable(script) else timed.script(script)
+    assert timed.ask(MEMBERS) == members
 
 
 def test_tables_are_reset_together_in_any_order(timed):

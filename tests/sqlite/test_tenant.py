@@ -101,6 +101,15 @@ def test_tenants_are_listed(cluster):
         Tenant.names("127.0.0.1:8001")
 
 
+def test_a_batch_that_reads_a_table_before_making_it_again_hands_on_no_rows(cluster):
+    (db := Tenant(cluster, "acme")).create()
+    make, fill = ("CREATE TABLE p (id INTEGER PRIMARY KEY, v)", ()), "INSERT INTO p VALUES (1, ?)"
+    db.batch([make, (fill, ["old"]), ("CREATE TABLE c (p REFERENCES p ON DELETE CASCADE)", ())])
+    db.execute("INSERT INTO c VALUES (1)")
+    db.batch([("SELECT * FROM p", ()), ("DROP TABLE p", ()), make, (fill, ["new"])])
+    assert db.query("SELECT * FROM c").rows == []
+
+
 def test_each_script_runs_once_and_whole(cluster):
     db = shop(cluster)
     long = "".join(f"INSERT INTO notes (body) VALUES ('é{number:0300}');\n" for number in range(1000))
