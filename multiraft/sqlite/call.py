@@ -48,8 +48,8 @@ class Modes:
     """A query that does more than SELECT. SQLite itself then keeps it from writing."""
     has_many_dates: bool = False
     """A query that has called over `DATES_MAX` time functions."""
-    may_read_zone: bool = False
-    """Such a query that only the replaced functions can keep from the host's time zone."""
+    needs_replaced: bool = False
+    """Such a query that only the replaced functions can keep from the time zone, or to one time."""
     keys_off: bool = False
     """Foreign keys are checked at the end, and have no actions: see `rebuilds.py`."""
     drops_cascade: bool = False
@@ -58,7 +58,7 @@ class Modes:
     @property
     def has_native_dates(self) -> bool:
         """The query gets SQLite's own time functions, which are ten times as fast and need no GIL."""
-        return self.has_many_dates and not self.may_read_zone
+        return self.has_many_dates and not self.needs_replaced
 
 
 FIRST: Final = Modes()
@@ -160,6 +160,8 @@ class Call:
     fetched_bytes: int = 0
     dates: int = 0
     """Calls of replaced time functions that have not read the clock."""
+    has_read_clock: bool = False
+    """An earlier statement may have, with SQLite's own functions."""
     growth_bytes: int = 0
     """By how much a migration may grow the file. 0: it is none."""
     has_reused: bool = False

@@ -176,8 +176,8 @@ class Connection(sqlite3.Connection):
         call.refusal = None
         call.charge(PYTHON_STEPS)
         super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES)
-        if call.modes.has_native_dates and self._may_read_time_zone(sql, parameters):
-            call.fail(Again(may_read_zone=True))
+        if call.modes.has_native_dates and self._needs_replaced(call, sql, parameters):
+            call.fail(Again(needs_replaced=True))
         key = sql, call.is_read, call.has_new_rules
         statement = self._cached.pop(key, None) if type(sql) is str else None
         call.is_tick_early = statement is not None
@@ -206,11 +206,16 @@ class Connection(sqlite3.Connection):
         if call.changes_connection and (statement.created or statement.altered or statement.new_index):
             self._check(hazards.check_definition, self.own_rows, call, statement)
 
-    def _may_read_time_zone(self, sql: str, parameters: Any) -> bool:
+    def _needs_replaced(self, call: Call, sql: str, parameters: Any) -> bool:
+        """SQLite's own time functions read the clock anew in each statement."""
         if type(parameters) not in (tuple, list, dict) or type(sql) is not str:
             return True
         values = parameters.values() if type(parameters) is dict else parameters
-        return self.schema.may_read_time_zone or rules.may_read_time_zone(sql, values)
+        use = max(self.schema.host_use, rules.host_use(sql, values))
+        if use == rules.HostUse.CLOCK_ONCE and not call.has_read_clock:
+            call.has_read_clock = True
+            return False
+        return use != rules.HostUse.NONE
 
     def _read_schema(self, call: Call) -> None:
         call.concatenating, call.schema_version = self.schema.concatenating, self.schema.version

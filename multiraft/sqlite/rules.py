@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterable, Sequence
+from enum import IntEnum
 from typing import Final, TypeVar
 
 from multiraft.sqlite.text import stored_calls, unquoted
@@ -78,6 +79,7 @@ USES_MODULE: Final = re.compile(rf"""^[^(]*\busing\s+["'`[]?({"|".join(MODULES)}
 NOW_WORDS: Final = ("now", "subsec", "subsecond")
 ZONE_WORDS: Final = ("localtime", "utc")
 _WORD_STARTS: Final = frozenset(each[:3] for each in (*NOW_WORDS, *ZONE_WORDS))
+_NOW: Final = re.compile(f"(?i)['\"]({'|'.join(NOW_WORDS)})['\"]")
 _CONSTANT: Final = re.compile(r"'([^']*)'|\?\d*|[:@$]\w+")
 TIME_FUNCTIONS: Final = {
     **dict.fromkeys(("date", "time", "datetime", "julianday", "unixepoch", "strftime"), -1),
@@ -191,13 +193,30 @@ def reads_time_zone(function: str, arguments: Sequence[object]) -> bool:
     return any(_word(each) in ZONE_WORDS for each in arguments[function == "strftime" :])
 
 
-def may_read_time_zone(sql: str, parameters: Iterable[object] = ()) -> bool:
-    """False if all modifiers of its time functions are strings or parameters, and none names the zone."""
+class HostUse(IntEnum):
+    """What SQLite's own time functions may read in a statement."""
+
+    NONE = 0
+    CLOCK_ONCE = 1
+    """SQLite evaluates a constant call only once."""
+    MORE = 2
+    """The time zone, or the clock for each row."""
+
+
+def host_use(sql: str, parameters: Iterable[object] = ()) -> HostUse:
+    words = {_word(each) for each in parameters}
+    if not words.isdisjoint(ZONE_WORDS):
+        return HostUse.MORE
+    use = HostUse(not words.isdisjoint(NOW_WORDS) or any(each in sql.lower() for each in CLOCK_FUNCTIONS))
     for name, arguments in stored_calls(sql, frozenset(TIME_FUNCTIONS), or_any=True):
-        for each in arguments[len(time_arguments(name, arguments)) + (name == "strftime") :]:
+        times = time_arguments(name, arguments)
+        for each in arguments[len(times) + (name == "strftime") :]:
             if (found := _CONSTANT.fullmatch(each)) is None or _word(found[1]) in ZONE_WORDS:
-                return True
-    return any(_word(each) in ZONE_WORDS for each in parameters)
+                return HostUse.MORE
+        if not times or any(map(_NOW.search, times)):
+            is_constant = all(map(_CONSTANT.fullmatch, arguments))
+            use = max(use, HostUse.CLOCK_ONCE if is_constant else HostUse.MORE)
+    return use
 
 
 def with_now(function: str, arguments: Sequence[object], now: str) -> list[object]:

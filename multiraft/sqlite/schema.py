@@ -118,9 +118,10 @@ class Schema:
         return {table: calls for table, calls in found.items() if calls}
 
     @cached_property
-    def may_read_time_zone(self) -> bool:
-        """In a view. SQLite itself keeps indexes and generated columns from it."""
-        return any(rules.may_read_time_zone(each.sql) for each in self.definitions if each.kind == "view")
+    def host_use(self) -> rules.HostUse:
+        """Of its views. SQLite itself keeps indexes and generated columns from the host."""
+        views = [each.sql for each in self.definitions if each.kind == "view"]
+        return max(map(rules.host_use, views), default=rules.HostUse.NONE)
 
     @cached_property
     def foreign_keys(self) -> list[ForeignKey]:

@@ -1,6 +1,7 @@
 """Time functions over many rows."""
 
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
@@ -110,6 +111,23 @@ def test_the_time_zone_is_refused_after_many_dates_too(orders, sql, parameters):
     for make_call in (orders.ask, orders.propose):
         with pytest.raises(Abort, match="time zone"):
             make_call(run)
+
+
+@pytest.mark.parametrize("now", ["julianday('now')", "julianday()", "(SELECT * FROM clock)"])
+def test_the_time_stands_still_between_statements_with_many_dates(orders, now):
+    def run(db):
+        first = db.execute(f"SELECT {now}, max(date(created)) FROM orders").fetchall()
+        time.sleep(0.003)
+        return first[0][0] - db.execute(f"SELECT {now}").fetchone()[0]
+
+    if "clock" in now:
+        orders.script("CREATE VIEW clock AS SELECT julianday('now')")
+    assert orders.ask(run) == 0
+
+
+def test_the_time_stands_still_between_rows_with_many_dates(orders):
+    rows = orders.ask("SELECT date(created), julianday(coalesce(day, 'now')) FROM orders")
+    assert len({now for _, now in rows}) == 1
 
 
 def test_a_query_with_many_dates_keeps_the_other_rules(orders):
