@@ -236,9 +236,11 @@ def _may_rebuild(rebuild: Rebuild) -> bool:
 
 def _only_drops(schema: Schema, call: Call, *, has_violations: bool) -> bool:
     rebuild = call.rebuild
+    if call.has_revised_rules and not rebuild.has_spared:
+        return False
     if has_violations and not (rebuild.has_copy or rebuild.renamed):
         return True
-    if not call.has_revised_rules or _may_rebuild(rebuild) or not rebuild.has_spared:
+    if not call.has_revised_rules or _may_rebuild(rebuild):
         return False
     if rebuild.orphans:  # a table that stays away may live on under another name
         return not rebuild.renamed or rebuild.orphans.keys() <= {each.table for each in schema.definitions}
