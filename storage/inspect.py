@@ -116,10 +116,8 @@ def inspect_log(files: Files, data_dir: str) -> Iterator[Item | Problem]:
                 if isinstance(found, Problem):
                     replay = None
                 yield found
-    if replay is not None:
+    if replay is not None:  # else what cannot be read may say that the log starts later
         yield from _completeness(replay, sequences, start)
-    elif sequences[0] > start:
-        yield Problem(segment_name(start), 0, "the segment is missing")
 
 
 def _completeness(replay: Replay, sequences: list[int], start: int) -> Iterator[Problem]:
