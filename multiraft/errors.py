@@ -286,7 +286,7 @@ class CorruptRecord(MultiraftError):
         advice = (
             "start this host with the version of multiraft that ran here last"
             if later
-            else "run 'multiraft wal verify' on the data directory, and restore this host from its peers"
+            else "keep the data directory, run 'multiraft wal verify' on it, and see docs/recovery.md"
         )
         super().__init__(f"{segment}: bad record at byte {offset} ({reason}); {advice}")
         self.segment = segment

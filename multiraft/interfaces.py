@@ -347,6 +347,23 @@ class LoggedState:
     chunks: Sequence[bytes]
 
 
+_LOST_SEQUENCE: Final = 1
+"""Marks placeholders. Raft's own entries have no origin either, but their sequence is 0."""
+_LOST_RUN_ENTRIES: Final = 4096
+
+
+def lost_runs(first: Index, last: Index, term: int) -> Iterator[Run]:
+    """Placeholders for entries that a damaged log has lost. They reach no state machine."""
+    for at in range(first, last + 1, _LOST_RUN_ENTRIES):
+        count = min(_LOST_RUN_ENTRIES, last + 1 - at)
+        yield Run.of([b""] * count, first=at, term=term, sequence=_LOST_SEQUENCE)
+
+
+def is_lost(run: Run) -> bool:
+    """Whether the run is from `lost_runs`."""
+    return not (run.origin or run.kind or run.size) and run.sequence >= _LOST_SEQUENCE
+
+
 class WriteBatch(Protocol):
     """The writes of one scheduler pass, for any number of groups; atomic on disk.
 
@@ -358,6 +375,9 @@ class WriteBatch(Protocol):
 
     def meta(self, group: GroupId, meta: bytes) -> None:
         """Replace what the engine remembers of the group; opaque here."""
+
+    def mark(self, group: GroupId, meta: bytes, damage: str) -> None:
+        """As `meta`, and replace `GroupLog.damage` too."""
 
     def append(self, group: GroupId, runs: Sequence[Run]) -> None:
         """Entries, replacing everything from the first one's index on."""
@@ -401,6 +421,9 @@ class GroupLog(LogReader, Protocol):
     @property
     def state_bytes(self) -> int:
         """The size of the record with that snapshot's state; 0: the log does not have the state."""
+
+    def state(self) -> LoggedState | None:
+        """That state, as `WriteBatch.compact` takes it. Raises: CorruptRecord, StorageFailed."""
 
     def state_file(self) -> SnapshotFile | None:
         """That state, read back as a file in memory. Raises: CorruptRecord, StorageFailed."""

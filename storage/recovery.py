@@ -46,7 +46,7 @@ from multiraft.interfaces import File, Files
 from multiraft.storage.batch import Groups
 from multiraft.storage.files import size_of
 from multiraft.storage.format import SEGMENT_HEADER_BYTES, SegmentHeader, UnknownFormat
-from multiraft.storage.reached import NAME, LostEnd, Reached
+from multiraft.storage.reached import LostEnd, Reached
 from multiraft.storage.replay import Replay
 from multiraft.storage.segment import (
     NEW_SUFFIX,
@@ -174,9 +174,9 @@ def _lost_end(folder: str, found: tuple[int, int], objection: str) -> str:
     return (
         f"the log in {folder} has lost its end: {objection}, and the log ends at byte {found[1]} of "
         f"{segment_name(found[0])}. Was the data directory damaged, copied in part, or replaced by an older "
-        "copy? Restore the newest files, or remove this host from its groups and start with an empty "
-        f"directory. Only if no other replica exists, accept the loss: delete the file {NAME}, and the field "
-        "log_end in host.json"
+        "copy? Restore the newest files. If other hosts have its groups, you can instead remove this host "
+        "from its groups and start with an empty directory. If no other replica exists, accept the loss: run "
+        "`multiraft wal repair --yes`, start the host, and run `multiraft recover force-new --all --yes`"
     )
 
 

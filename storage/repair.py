@@ -25,7 +25,7 @@ import attrs
 from zlib_ng.zlib_ng import crc32
 
 from multiraft.errors import StorageFailed
-from multiraft.interfaces import UNKNOWN_GROUPS, File, Files, Random
+from multiraft.interfaces import UNKNOWN_GROUPS, File, Files, Random, lost_runs
 from multiraft.messages import ConfState, HardState, Snapshot
 from multiraft.storage.format import (
     BATCH_HEADER_BYTES,
@@ -53,7 +53,6 @@ _COPY_SUFFIX: Final = ".copy"
 _PIECE_BYTES: Final = 1 << 20
 _SEGMENT_BYTES_MAX: Final = (1 << 32) - (1 << 20)
 """Offsets in the index have 32 bits."""
-_NOTHING_KEPT: Final = Snapshot(0, 0, ConfState(), b"")
 
 
 @attrs.frozen
@@ -201,7 +200,7 @@ def _write_segment(file: File, header: SegmentHeader, found: Salvage) -> None:
         packed, chain = pack_batch_header(fields, header.seed)
         end = offset + BATCH_HEADER_BYTES + len(body)
         if end > _SEGMENT_BYTES_MAX:
-            raise StorageFailed("more than 4 GiB would be kept of the log: restore this host from its peers")
+            raise StorageFailed("more than 4 GiB would be kept of the log, so it was not changed")
         file.write(offset, packed + body)
         offset = end
     marker = (header.mark, 0, 0, chain, offset, 0)
@@ -225,36 +224,45 @@ def _batches(records: Iterator[bytes]) -> Iterator[list[bytes]]:
 def _records(found: Salvage) -> Iterator[bytes]:
     first = str(found.damages[0])
     for group in found.whole:
-        yield from _group_records(found.suffix.groups[group], "")
+        log = found.suffix.groups[group]
+        yield pack_meta(group, log.meta, "")
+        yield pack_hard_state_record(group, log.hard_state)
+        yield _point_record(log)
+        yield from _entry_records(log, log.first_index(), log.last_index())
     for damaged in found.damaged:
-        log = found.kept(damaged.group)
-        reason = f"the log was damaged ({first})"
-        if log is None:
-            yield from _name_only(damaged.group, reason)
-        else:
-            yield from _group_records(log, reason)
-    yield from _name_only(UNKNOWN_GROUPS, first)
+        log = found.readable.groups[damaged.group]
+        yield from _damaged_records(log, damaged, log.damage or f"the log was damaged ({first})")
+    yield pack_meta(UNKNOWN_GROUPS, b"", first)
+    yield pack_hard_state_record(UNKNOWN_GROUPS, HardState())
+    yield _lost_point(UNKNOWN_GROUPS, 0, 0)
 
 
-def _group_records(log: StoredGroup, damage: str) -> Iterator[bytes]:
-    group, (base, base_term) = log.group, log.base
-    yield pack_meta(group, log.meta, log.damage or damage)
-    state = log.hard_state
-    if damage:  # nobody may find less than what is committed
-        state = attrs.evolve(state, commit=min(state.commit, log.last_index()))
-    yield pack_hard_state_record(group, state)
+def _damaged_records(log: StoredGroup, damaged: DamagedGroup, damage: str) -> Iterator[bytes]:
+    group, last = log.group, log.last_index()
+    first = last + 1 if damaged.kept is None else damaged.kept[0]
+    yield pack_meta(group, log.meta, damage)
+    yield pack_hard_state_record(group, attrs.evolve(log.hard_state, commit=damaged.commit))
+    yield _point_record(log) if log.point else _lost_point(group, first - 1, log.term(min(first, last)))
+    for begin, end in damaged.dropped:
+        yield from _entry_records(log, first, begin - 1)
+        for run in lost_runs(begin, end, log.term(begin - 1)):
+            yield b"".join(pack_entries(ENTRIES, group, run))
+        first = end + 1
+    yield from _entry_records(log, first, last)
+
+
+def _point_record(log: StoredGroup) -> bytes:
     if (logged := log.state()) is None:
-        yield pack_point(COMPACT, group, base, base_term, log.point)
-    else:
-        yield pack_state(group, base, base_term, log.point, logged)
-    first, last = log.first_index(), log.last_index()
+        return pack_point(COMPACT, log.group, *log.base, log.point)
+    return pack_state(log.group, *log.base, log.point, logged)
+
+
+def _lost_point(group: int, index: int, term: int) -> bytes:
+    return pack_point(COMPACT, group, index, term, encode_snapshot(Snapshot(index, term, ConfState(), b"")))
+
+
+def _entry_records(log: StoredGroup, first: int, last: int) -> Iterator[bytes]:
     while first <= last:
         for run in log.runs(first, last, _PIECE_BYTES):
-            yield b"".join(pack_entries(ENTRIES, group, run))
+            yield b"".join(pack_entries(ENTRIES, log.group, run))
             first = run.last + 1
-
-
-def _name_only(group: int, damage: str) -> Iterator[bytes]:
-    yield pack_meta(group, b"", damage)
-    yield pack_hard_state_record(group, HardState())
-    yield pack_point(COMPACT, group, 0, 0, encode_snapshot(_NOTHING_KEPT))

@@ -16,11 +16,10 @@ are gone with all that spoke of them. Without a marker the end counts as damage 
 So does an end before the place that the log had reached (reached.py).
 
 *Every other group* that is named anywhere is **damaged**: it may have lost entries, its vote or its
-term. Of it is kept what stood before the first damage, where nothing is missing either: its log as of
-that moment, without a gap, or a prefix of it if the rest had been copied to where the damage is. Entries
-up to its commit index are certainly right; what followed may have been replaced later. Of a group
-of which nothing certain stands there only the name is kept. Its newest state that can be read, wherever
-that stands, is the group's as of some moment: it is noted, so that it can be saved as a snapshot file.
+term. It never takes part again, but may be the last replica, which an operator can force to go on alone. So
+all that can be read of it is kept, with a placeholder for each entry that is missing in between. An entry
+from before the damage that was not committed by then may have been replaced in it. Its newest state that can
+be read is the group's as of some moment: it is noted, so that it can be saved as a snapshot file.
 
 *A group that is named nowhere* may have been made in what is unreadable, and have voted since. So
 the host as a whole is marked too (`UNKNOWN_GROUPS`).
@@ -45,7 +44,6 @@ from multiraft.storage.format import (
     BATCH_HEADER_BYTES,
     CREATE,
     ENTRIES,
-    ENTRIES_HEAD,
     RECORD_HEAD,
     RECORD_HEAD_BYTES,
     REMOVE,
@@ -56,7 +54,7 @@ from multiraft.storage.format import (
     unpack_entries,
 )
 from multiraft.storage.group import StoredGroup
-from multiraft.storage.index import OFFSET_BITS
+from multiraft.storage.index import FIRST, LAST, OFFSET_BITS, STRIDE
 from multiraft.storage.reached import Reached
 from multiraft.storage.recovery import needed, segments_in
 from multiraft.storage.replay import Replay, records_of
@@ -103,10 +101,9 @@ class DamagedGroup:
 
     Attributes:
         group: Its id.
-        commit: The commit index that is kept; entries up to it are certainly right.
-        kept: First and last index of the entries that are kept; None: none.
-        dropped: First and last indexes of entries behind the first damage; they can be read, but
-            nobody can say any more whether they count.
+        commit: The commit index that is kept.
+        kept: First and last index of the entries that are kept; None: none. More may have followed.
+        dropped: First and last indexes of the entries between those two that cannot be read.
     """
 
     group: int
@@ -124,7 +121,6 @@ class Side:
         self.replay = Replay(self.shelf, self.groups)
         self.ended: set[int] = set()
         """Groups whose end was said."""
-        self.removed: set[int] = set()
         self._segment: Segment | None = None
 
     def batch(self, batch: Batch, header: SegmentHeader, size: int) -> None:
@@ -135,12 +131,9 @@ class Side:
         self.replay.batch(batch, self._segment)
         for kind, group, _, _ in records_of(batch):
             if kind == REMOVE:
-                self.removed.add(group)
                 self.ended.discard(group)
-            elif group:
-                self.removed.discard(group)
-                if kind in _ENDS:
-                    self.ended.add(group)
+            elif kind in _ENDS:
+                self.ended.add(group)
 
     def is_whole(self, group: int) -> bool:
         """Whether this part alone says everything about the group, and it was not marked before."""
@@ -162,7 +155,8 @@ class Salvage:
     """The log, sorted."""
 
     damages: list[Damage]
-    prefix: Side
+    readable: Side
+    """All batches that can be read, as if there were no others."""
     suffix: Side
     whole: list[int]
     damaged: list[DamagedGroup]
@@ -171,29 +165,21 @@ class Salvage:
     states: dict[int, tuple[int, int]]
     """By group, the place and length of its last STATE record that can be read."""
 
-    def kept(self, group: int) -> StoredGroup | None:
-        """What is kept of a damaged group; None: its name."""
-        log = self.prefix.groups.get(group)
-        return log if log is not None and not log.missing() else None
-
     def close(self) -> None:
-        self.prefix.shelf.close()
+        self.readable.shelf.close()
         self.suffix.shelf.close()
 
 
 def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
-    """Sort the log in `folder`. No damage: `prefix` and `suffix` are both all of it.
+    """Sort the log in `folder`. No damage: `readable` and `suffix` are both all of it.
 
     Memory: the groups' index twice, and one batch. Raises: CorruptRecord when something in it is
     whole, but of another version; OSError.
     """
     reader = _Reader(files, folder, reached)
-    prefix, suffix = Side(files, folder), Side(files, folder)
+    readable, suffix = Side(files, folder), Side(files, folder)
     damages: list[Damage] = []
-    named: set[int] = set()
-    ranges: dict[int, list[tuple[int, int]]] = {}
     states: dict[int, tuple[int, int]] = {}
-    start = 0
     for found in reader.pieces():
         if isinstance(found, Damage):
             damages.append(found)
@@ -201,66 +187,40 @@ def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
             suffix = Side(files, folder)
             continue
         suffix.batch(*found)
+        readable.batch(*found)
         _note_states(found, states)
-        start = max(start, suffix.replay.start)
-        if not damages:
-            prefix.batch(*found)
-        else:
-            _note(found.batch, named, ranges)
-    front = _front(reader, prefix, max(start, *reader.starts, 1), whole=not damages)
-    if reader.open_end is not None and (damages or front is not None):
+    # What cannot be read may say that the log starts later.
+    if not damages and (front := _front(reader, readable)) is not None:
+        damages.append(front)
+    if reader.open_end is not None and damages:
         damages.append(reader.open_end)
         suffix.shelf.close()
         suffix = Side(files, folder)
-    if front is not None:
-        damages.insert(0, front)
-        for group in set(prefix.groups):
-            if not prefix.is_whole(group):
-                named.add(group)
-                del prefix.groups[group]
     whole = [group for group in suffix.groups if suffix.is_whole(group)]
-    rest = (named | prefix.groups.keys()) - set(whole) - suffix.removed - {UNKNOWN_GROUPS}
-    result = Salvage(damages, prefix, suffix, whole, [], reader.sequences, states)
-    if damages:
-        result.damaged = [_damaged(result, group, ranges.get(group, [])) for group in sorted(rest)]
-    return result
+    rest = readable.groups.keys() - set(whole) - {UNKNOWN_GROUPS} if damages else set()
+    damaged = [_damaged(readable.groups[group]) for group in sorted(rest)]
+    return Salvage(damages, readable, suffix, whole, damaged, reader.sequences, states)
 
 
-def _front(reader: _Reader, prefix: Side, start: int, *, whole: bool) -> Damage | None:
+def _front(reader: _Reader, readable: Side) -> Damage | None:
     """Damage at the very beginning: the first segments are missing, and nothing else shows it."""
-    first = reader.needed[0] if reader.needed else start
-    if first > start:
+    start = max(readable.replay.start, *reader.starts, 1)
+    if reader.needed and reader.needed[0] > start:
         return Damage(segment_name(start), 0, 0, "the segment is missing")
-    if whole:
-        try:
-            prefix.replay.check()
-        except CorruptRecord as error:
-            return Damage(error.segment, 0, 0, error.reason)
+    try:
+        readable.replay.check()
+    except CorruptRecord as error:
+        return Damage(error.segment, 0, 0, error.reason)
     return None
 
 
-def _damaged(found: Salvage, group: int, ranges: list[tuple[int, int]]) -> DamagedGroup:
-    log = found.kept(group)
-    if log is None:
-        return DamagedGroup(group, 0, None, tuple(ranges))
-    first, last = log.first_index(), log.last_index()
-    kept = (first, last) if last >= first else None
-    return DamagedGroup(group, min(log.hard_state.commit, last), kept, tuple(ranges))
-
-
-def _note(batch: Batch, named: set[int], ranges: dict[int, list[tuple[int, int]]]) -> None:
-    """Remember whom a batch behind damage names, and which entries."""
-    for kind, group, at, _ in records_of(batch):
-        if group:
-            named.add(group)
-        if kind == ENTRIES:
-            fields = ENTRIES_HEAD.unpack_from(batch.data, at)
-            first, last = fields[5], fields[5] + fields[9] - 1
-            known = ranges.setdefault(group, [])
-            if known and known[-1][1] + 1 == first:
-                known[-1] = (known[-1][0], last)
-            else:
-                known.append((first, last))
+def _damaged(log: StoredGroup) -> DamagedGroup:
+    rows, last = log.rows or (), log.last_index()
+    first = log.first_index() if log.point or not rows else rows[FIRST]
+    starts, ends = rows[FIRST::STRIDE], [first - 1, *rows[LAST::STRIDE]]
+    gaps = tuple((end + 1, start - 1) for end, start in zip(ends, starts, strict=False) if start > end + 1)
+    commit = min(max(log.hard_state.commit, first - 1), last)
+    return DamagedGroup(log.group, commit, (first, last) if last >= first else None, gaps)
 
 
 def _note_states(piece: Piece, states: dict[int, tuple[int, int]]) -> None:

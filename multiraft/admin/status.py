@@ -30,6 +30,7 @@ from multiraft.admin.kinds import (
     Text,
 )
 from multiraft.engine.groups.group import Group
+from multiraft.engine.groups.logged import freezes_of
 from multiraft.engine.host.host import Host
 from multiraft.status import GroupStatus
 from multiraft.types import GroupId, KeyRange, Member, Role
@@ -125,6 +126,8 @@ GROUP: Final = Record(
         Field("staging", Table(STAGING), "Progress of staging members by id. Empty on followers."),
         *_STATE,
         Field("generation", COUNT, "0, or a random number since the group was recovered by force."),
+        Field("frozen", Flag(), "Whether it waits to be merged into another group."),
+        Field("damaged", Flag(), "Whether a repair of the log has stopped it here."),
         Field("warnings", Many(Text(1 << 16), 1000), "Warnings for the operator, newest last."),
     ),
 )
@@ -220,6 +223,8 @@ def group_status(group: Group) -> dict[str, object]:
         "progress": plain(status.progress),
         "staging": plain(status.staging),
         "generation": status.generation,
+        "frozen": bool(freezes_of(group)),
+        "damaged": bool(group.log.damage),
         "warnings": list(status.warnings),
         "at_rest": status.at_rest,
         "failed": status.failed,

@@ -7,7 +7,7 @@ not do all, give it again: it leaves alone what is done.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from typing import Any, Final, TypeVar
 
@@ -353,44 +353,48 @@ def for_each(
     *,
     nothing: str = "no group needed a change",
     more: Mapping[str, object] | None = None,
+    stages: Iterable[Sequence[int]] | None = None,
 ) -> int:
     """Call `one`, as `Work`, for each group, AT_ONCE at a time. Returns the exit status.
 
     Args:
         nothing: What to say when no group had to be changed.
         more: Further fields of the JSON result.
+        stages: In place of `ids`. Each is read when the one before has ended.
     """
     done: list[tuple[int, str]] = []
     failed: list[tuple[int, str]] = []
-    began = time.monotonic()
+    began, total = time.monotonic(), 0
     with progress(not as_json) as shown, ThreadPoolExecutor(AT_ONCE) as pool:
         try:
-            groups = {pool.submit(one, group_id): group_id for group_id in ids}
-            for finished, future in enumerate(as_completed(groups), 1):
-                try:
-                    if (told := future.result()) is not None:
-                        done.append((groups[future], told))
-                except MultiraftError as error:
-                    failed.append((groups[future], str(error)))
-                shown.say(f"groups: {how_far(finished, len(ids), began)}")
+            for stage in [ids] if stages is None else stages:
+                groups = {pool.submit(one, group_id): group_id for group_id in stage}
+                before, total = total, total + len(stage)
+                for finished, future in enumerate(as_completed(groups), before + 1):
+                    try:
+                        if (told := future.result()) is not None:
+                            done.append((groups[future], told))
+                    except MultiraftError as error:
+                        failed.append((groups[future], str(error)))
+                    shown.say(f"groups: {how_far(finished, max(total, len(ids)), began)}")
         finally:
             pool.shutdown(cancel_futures=True)
     if as_json:
         print_json(
             {
                 **(more or {}),
-                "groups": len(ids),
+                "groups": total,
                 "changed": [group for group, _ in sorted(done)],
                 "failed": [{"group": group, "reason": reason} for group, reason in sorted(failed)],
             }
         )
         return FAILED if failed else DONE
-    if not ids:
+    if not total:
         print("there are no groups on this host")
     elif failed and not done:
-        print(f"failed for {len(failed):,} of {count(len(ids), 'group')}")
+        print(f"failed for {len(failed):,} of {count(total, 'group')}")
     else:
-        print(f"{len(done)} of {count(len(ids), 'group')} {done[0][1]}" if done else nothing)
+        print(f"{len(done)} of {count(total, 'group')} {done[0][1]}" if done else nothing)
     for group, reason in sorted(failed)[:FAILURES_SHOWN]:
         print(f"  group {group}: {reason}")
     if failed:

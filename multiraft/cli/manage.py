@@ -111,8 +111,8 @@ def remove(group_id: int, yes: bool, timeout_s: float, api: Api, as_json: bool) 
     """
     if not yes:
         raise click.UsageError(
-            f"this deletes the data of group {group_id} on {api.place}. If the host is still a member, run "
-            "`multiraft leave` first. Pass --yes to confirm"
+            f"this deletes the data of group {group_id} on {api.place}, even if no other host has it. If the "
+            "host is still a member, run `multiraft leave` first. Pass --yes to confirm"
         )
     done = api.post(f"groups/{group_id}/remove", {}, timeout_s)
     print_result(as_json, done, f"deleted group {group_id} from {api.place}")

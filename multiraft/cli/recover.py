@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import click
 
-from multiraft.cli.admin import Api, HostRefused, asks_host, group_argument, timeout_option
+from multiraft.cli.admin import Api, HostRefused, NoCluster, asks_host, group_argument, timeout_option
 from multiraft.cli.exits import DONE, CommandGroup
-from multiraft.cli.host import for_all
-from multiraft.cli.status import print_group
+from multiraft.cli.host import AT_ONCE, for_each
+from multiraft.cli.status import key_range, print_group
+from multiraft.types import DIRECTORY
 
 LOST_S: Final = 10
 """For how long a host has to be silent before its copies count as lost. A host that has just started has not
@@ -41,6 +46,9 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
     If several hosts survive, compare `multiraft group` on each and choose the log with the highest last term,
     then the highest last index. Add other hosts afterwards.
 
+    This also recovers groups that `multiraft wal repair` has stopped and that no other host runs. It prints
+    which of their writes may be missing.
+
     \b
       multiraft recover force-new 7 --yes --host 10.0.0.1:8001
       multiraft recover force-new --all --yes --host 10.0.0.1:8001
@@ -65,14 +73,69 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
             )
     running = {each["address"] for each in shares if each["silent_s"] is None or each["refused"]}
 
-    def force(group: dict[str, Any]) -> str | None:
-        voters = [member["address"] in running for member in group["members"] if member["role"] == "voter"]
-        if group["leader"] is not None or 2 * sum(voters) > len(voters):
+    own = api.get("status", "address", limit=0)["address"]
+    missing: dict[int, str] = {}
+
+    def force(group_id: int) -> str | None:
+        group = _group(api, group_id)
+        if group is not None and not _has_lost_quorum(group, running, own):
             return None
-        api.post(f"groups/{group['id']}/force-new", {}, timeout_s)
+        try:
+            forced = api.post(f"groups/{group_id}/force-new", {}, timeout_s)
+        except HostRefused:
+            if _group(api, group_id) is None:
+                return None  # it was merged into one that was forced before, or dropped
+            raise
+        if group is None or group.get("damaged"):
+            missing[group_id] = "; ".join(forced["warnings"])
+            if not as_json:
+                keys = key_range(group_id, forced["keys"], chars=None)
+                print(f"group {group_id}{f' ({keys})' if keys else ''}: {missing[group_id]}")
         return "recovered"
 
-    return for_all(api, force, as_json, nothing="no group has lost its quorum")
+    ids = [row["id"] for row in api.groups()]
+    stages = _stages(api, ids, is_alone=running <= {own})
+    nothing = "no group has lost its quorum"
+    return for_each(ids, force, as_json, nothing=nothing, more={"missing": missing}, stages=stages)
+
+
+def _group(api: Api, group_id: int) -> dict[str, Any] | None:
+    """None: it is not on the host."""
+    try:
+        return api.group(group_id)
+    except HostRefused:
+        if any(row["id"] == group_id for row in api.groups()):
+            raise
+        return None
+
+
+def _has_lost_quorum(group: dict[str, Any], running: set[str], own: str) -> bool:
+    able = running - {own} if group.get("damaged") else running
+    voters = [member["address"] in able for member in group["members"] if member["role"] == "voter"]
+    return group["leader"] is None and 2 * sum(voters) <= len(voters)
+
+
+def _stages(api: Api, ids: list[int], *, is_alone: bool) -> Iterator[list[int]]:
+    """The groups in the order in which to force them.
+
+    A group is absent while it is being forced, and the left group of a merge stops unless it finds the right
+    one running. So a frozen group comes after all others, whose logs then decide about it; or before them, if
+    it is damaged. A damaged directory group is first, as its table has keys that other logs may have lost.
+    """
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        groups = [*filter(None, pool.map(partial(_group, api), ids))]
+
+    def stage(group: dict[str, Any]) -> int:
+        if group["id"] == DIRECTORY:
+            return 0 if group.get("damaged") else 4
+        return (1 if group.get("damaged") else 3) if group.get("frozen") else 2
+
+    for number in range(5):
+        yield [group["id"] for group in groups if stage(group) == number]
+    if is_alone:  # ranges of which a damaged log has lost everything
+        with suppress(NoCluster):
+            found, here = api.get("cluster", "groups", "hosts"), {row["id"] for row in api.groups()}
+            yield [row["id"] for row in found["groups"] if row["id"] not in here and len(found["hosts"]) == 1]
 
 
 @command.command("restore")

@@ -409,6 +409,8 @@ def print_group(found: dict[str, Any], place: str, as_json: bool) -> None:
     facts = dict(zip(COLUMNS[1:], _group_row(row)[1:], strict=True))
     facts["keys"] = key_range(found["id"], found.get("keys"), chars=None) or "-"
     facts["last term"] = found.get("last_term", "-")
+    if found.get("frozen"):
+        facts["frozen"] = "until its merge into another group ends"
     print_facts(f"group {found['id']} on {place}", {"own member": found["member_id"], **facts})
     print_members(found)
     for warning in found.get("warnings", ()):

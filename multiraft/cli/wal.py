@@ -159,7 +159,7 @@ def _print_repair(data_dir: str, done: Repair) -> None:
         print(f"{damage} ({count(damage.bytes, 'byte')} cannot be read)")
         for seen in damage.seen:
             print(f"  entries in it: group {seen.group}, {seen.first} to {seen.last}")
-    columns = ("group", "commit", "entries kept", "readable entries dropped")
+    columns = ("group", "commit", "entries kept", "unreadable among them")
     print_table("damaged groups", columns, map(_damaged_row, done.damaged))
     print(f"{count(len(done.whole), 'group')} intact, {len(done.damaged)} that may have lost data")
     if done.backup is None:
@@ -168,7 +168,9 @@ def _print_repair(data_dir: str, done: Repair) -> None:
         print(f"repaired; the original log is in {done.backup}")
         if done.saved is not None:
             print(f"snapshots that it held of damaged groups are in {done.saved}")
-        print("damaged groups stay stopped: remove each from this host, then rejoin under a new member id")
+        if done.damaged:
+            print("start the host; the damaged groups stay stopped until they are rebuilt from other hosts")
+            print("if no other host has them, run `multiraft recover force-new --all --yes`")
 
 
 def _damaged_row(each: DamagedGroup) -> tuple[object, ...]:

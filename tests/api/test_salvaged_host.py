@@ -60,7 +60,7 @@ async def test_a_salvaged_host_runs_what_is_whole_and_stops_the_rest(tmp_path: P
         assert await host.group(2).query("ann") == 2
         stopped = host.group(1)
         for call in (stopped.propose(change(ann=1)), stopped.query("ann"), stopped.read_barrier()):
-            with pytest.raises(GroupFailed, match="Remove the group here"):
+            with pytest.raises(GroupFailed, match="force-new"):
                 await call
         assert "byte 64" in str(stopped.status().failed)
         assert (tmp_path / "a" / "wal" / "backup-1").is_dir()

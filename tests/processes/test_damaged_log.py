@@ -105,7 +105,7 @@ async def replace_member(host: FleetHost, other: FleetHost) -> None:
 
 async def assert_runs_what_is_whole(host: FleetHost, whole: int) -> None:
     """Its first group is stopped and says why; the one that was made behind the damage goes on."""
-    assert "Remove the group here" in (await host.group())["failed"]
+    assert "force-new" in (await host.group())["failed"]
     with pytest.raises(Refused):
         await host.value("key")
 

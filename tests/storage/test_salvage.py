@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
-import attrs
 import pytest
 
 from multiraft.errors import CorruptRecord, DataDirInUse, StorageFailed
-from multiraft.interfaces import UNKNOWN_GROUPS
-from multiraft.messages import HardState
+from multiraft.interfaces import UNKNOWN_GROUPS, is_lost
+from multiraft.messages import HardState, Run
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.reached import LostEnd, Reached
 from multiraft.storage.repair import BACKUP_PREFIX, Repair
@@ -103,18 +102,21 @@ def repaired(files: MemoryFiles) -> Repair:
     return repair_store(files, DATA, random.Random(1).randrange)
 
 
-def is_prefix(kept: ModelGroup, once: ModelGroup | None) -> bool:
-    if once is None or (kept.meta, kept.snapshot, kept.base) != (once.meta, once.snapshot, once.base):
-        return False
-    same = once.entries[: len(kept.entries)] == kept.entries
-    commit = (
-        once.state.commit if len(kept.entries) == len(once.entries) else min(once.state.commit, kept.last)
-    )
-    return same and kept.state == attrs.evolve(once.state, commit=min(commit, kept.last))
+@pytest.fixture
+def written(monkeypatch: pytest.MonkeyPatch) -> set[tuple[int, int, bytes]]:
+    """All entries that a workload appends, also those that the same batch replaces."""
+    found, append = set[tuple[int, int, bytes]](), ModelGroup.append
+
+    def noting(group: ModelGroup, runs: Sequence[Run]) -> None:
+        append(group, runs)
+        found.update(group.entries)
+
+    monkeypatch.setattr(ModelGroup, "append", noting)
+    return found
 
 
-def check_kept(store: Store, states: list[Model]) -> None:
-    """Groups that run are as they were last; the others are marked, and a prefix of what they were once."""
+def check_kept(store: Store, states: list[Model], written: set[tuple[int, int, bytes]]) -> None:
+    """Groups that run are as they were last; the others are marked, and have nothing invented."""
     found = observed(store.groups())
     assert found.pop(UNKNOWN_GROUPS).meta == b""
     for group, log in store.groups().items():
@@ -122,8 +124,9 @@ def check_kept(store: Store, states: list[Model]) -> None:
             continue
         if not log.damage:
             assert found[group] == states[-1][group]
-        elif log.meta or log.last_index():
-            assert any(is_prefix(found[group], state.get(group)) for state in states)
+        else:
+            for index, term, payload in found[group].entries:
+                assert (index, term, payload) in written or is_lost(log.runs(index, index, 1)[0])
     # Even a group's name may be lost: nobody may make one here as if it had never been.
     assert store.groups()[UNKNOWN_GROUPS].damage
 
@@ -131,7 +134,9 @@ def check_kept(store: Store, states: list[Model]) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("damager", [flip, wipe, cut, lose])
 @pytest.mark.parametrize("seed", variants(range(3), in_ci=[0]))
-def test_nothing_of_a_group_declared_whole_is_lost_or_changed(seed: int, damager: Damager) -> None:
+def test_nothing_of_a_group_declared_whole_is_lost_or_changed(
+    seed: int, damager: Damager, written: set[tuple[int, int, bytes]]
+) -> None:
     """Random damage to a random log, against a model; then the salvaged log works and opens again."""
     whole, states = worked(seed, 120)
     rng = random.Random(seed)
@@ -149,7 +154,7 @@ def test_nothing_of_a_group_declared_whole_is_lost_or_changed(seed: int, damager
         store = opens(files, RecoveryMode.SALVAGE)
         assert store is not None
         assert store.repaired is not None
-        check_kept(store, states)
+        check_kept(store, states, written)
         assert store.repaired.damages
         backup = store.repaired.backup
         assert backup is not None
@@ -187,6 +192,21 @@ def test_salvage_finds_damage_exactly_where_the_log_does_not_open() -> None:
     assert verdicts == {True, False}
 
 
+@pytest.mark.slow
+def test_one_flipped_bit_in_a_collected_log_is_the_only_damage_that_is_named() -> None:
+    whole, _ = worked(5, 120)
+    assert segment_name(1) not in segments(whole)
+    rng = random.Random(3)
+    for name in segments(whole):
+        path = f"{WAL}/{name}"
+        data = whole.read_file(path)
+        for at in [10, *rng.sample(range(len(data.rstrip(b"\0"))), 12)]:
+            files = whole.copy()
+            files.damage(path, at, bytes([data[at] ^ 4]))
+            assert {each.segment for each in verify_log(files, DATA)} <= {name}
+            assert {each.segment for each in salvage(files, WAL, Reached()).damages} <= {name}
+
+
 def two_groups(*, last: Callable[[Store], object]) -> tuple[MemoryFiles, int]:
     """Groups 1 and 2, then a batch to damage, whose offset is returned, then what `last` does."""
     files = MemoryFiles()
@@ -216,10 +236,15 @@ def test_a_group_whose_records_behind_the_damage_say_everything_is_whole() -> No
     assert report is not None
     assert [(d.segment, d.offset) for d in report.damages] == [(segment_name(1), offset)]
     assert report.whole == (3,)
-    assert [(d.group, d.commit, d.kept, d.dropped) for d in report.damaged] == [(1, 1, (1, 1), ((3, 3),))]
+    assert [(d.group, d.commit, d.kept, d.dropped) for d in report.damaged] == [(1, 1, (1, 3), ((2, 2),))]
     groups = store.groups()
     assert set(groups) == {1, 3, UNKNOWN_GROUPS}
-    assert (groups[1].last_index(), groups[1].hard_state) == (1, HardState(4, 3, 1))
+    assert (groups[1].last_index(), groups[1].hard_state) == (3, HardState(4, 3, 1))
+    assert [(is_lost(run), run.payloads) for run in groups[1].runs(1, 3, 1000)] == [
+        (False, [b"kept"]),
+        (True, [b""]),
+        (False, [b"behind"]),
+    ]
     assert "byte" in groups[1].damage
     assert groups[3].damage == ""
     assert groups[3].last_index() == 1
@@ -294,7 +319,7 @@ def test_a_file_that_bears_the_last_possible_number_is_not_repaired_around() -> 
     assert repaired(files).damages == ()
 
 
-def test_a_group_named_behind_the_damage_only_is_kept_as_a_name() -> None:
+def test_a_group_named_behind_the_damage_only_keeps_its_entries() -> None:
     files = MemoryFiles()
     store = reopen(files)
     created(store, 7)
@@ -304,7 +329,7 @@ def test_a_group_named_behind_the_damage_only_is_kept_as_a_name() -> None:
     store = reopen(files, recovery=RecoveryMode.SALVAGE)
     log = store.groups()[7]
     assert log.damage
-    assert (log.meta, log.last_index(), log.hard_state) == (b"", 0, HardState())
+    assert (log.meta, log.last_index(), log.hard_state) == (b"", 1, HardState())
 
 
 def test_the_mark_survives_the_collector_and_goes_with_the_group() -> None:
@@ -403,7 +428,9 @@ class PowerFailed(BaseException):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_the_power_fails_at_any_operation_of_a_repair(seed: int) -> None:
+def test_the_power_fails_at_any_operation_of_a_repair(
+    seed: int, written: set[tuple[int, int, bytes]]
+) -> None:
     """Then the log is the damaged one, unchanged, or the repaired one; and a repair finishes."""
     files, states = worked(seed, 60)
     files.crash(lambda _: 0)  # lengths that were not synced
@@ -437,12 +464,14 @@ def test_the_power_fails_at_any_operation_of_a_repair(seed: int) -> None:
         assert repaired(disk).damages == ()
         store = opens(disk)
         assert store is not None
-        check_kept(store, states)
+        check_kept(store, states, written)
         assert contents(disk, f"{WAL}/{BACKUP_PREFIX}1") == original
         assert not set(original) & set(segments(disk))
 
 
-def test_any_error_of_the_disk_leaves_a_log_that_can_be_repaired() -> None:
+def test_any_error_of_the_disk_leaves_a_log_that_can_be_repaired(
+    written: set[tuple[int, int, bytes]],
+) -> None:
     files, states = worked(3, 30)
     flip(files, random.Random(1))
     assert opens(files.copy()) is None
@@ -458,4 +487,4 @@ def test_any_error_of_the_disk_leaves_a_log_that_can_be_repaired() -> None:
         repaired(disk)
         store = opens(disk)
         assert store is not None
-        check_kept(store, states)
+        check_kept(store, states, written)

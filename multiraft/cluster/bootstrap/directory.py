@@ -27,7 +27,7 @@ from multiraft.cluster.bootstrap.state import FOUNDED, MEMBERS, SAID_IN, Bootstr
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.control.reconciler import propose
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.standing import is_blank, is_member, present
+from multiraft.cluster.machine.standing import is_blank, is_damaged, is_member, present
 from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.site import Site
 from multiraft.engine.groups.group import Group
@@ -62,7 +62,9 @@ class DirectoryFounding:
     async def run(self) -> None:
         """Wait until somebody wants to join, anywhere, then have the directory here."""
         try:
-            while DIRECTORY not in self._host.groups or is_blank(self._host.groups[DIRECTORY]):
+            while (group := self._host.groups.get(DIRECTORY)) is None or is_blank(group):
+                if group is not None and is_damaged(group):
+                    return  # see rejoin.py
                 try:
                     founders = await self._known()
                     if founders is not None:
@@ -160,9 +162,14 @@ class DirectoryFounding:
     async def _have(self, founders: bytes) -> None:
         """Be a founder, or else join them."""
         generation, rows = cbor.loads(founders)
-        if any(id_ == self._host.id for _, _, id_ in rows):
+        # After a repair of its log a founder may have forgotten its votes, so it joins like any other host.
+        may_found = len(rows) == 1 or not self._host.upper.engine.was_repaired()
+        if may_found and any(id_ == self._host.id for _, _, id_ in rows):
             members: Sequence[Member] = [Member(member, address) for member, address, _ in rows]
-            await self._host.create_groups({DIRECTORY: members}, generation=generation)
+            if self._host.upper.engine.was_repaired():
+                await self._host.create_group(DIRECTORY)  # under a new member id
+            else:
+                await self._host.create_groups({DIRECTORY: members}, generation=generation)
             log.info("created the directory group")
             return
         if any(group.meta.forgotten for group in self._host.groups.values()):

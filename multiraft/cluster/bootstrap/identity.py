@@ -38,8 +38,8 @@ ALONE: Final = -1
 """The cluster of a host that has groups, no directory, and nothing in common with who asks."""
 
 OTHER: Final = (
-    "this host's data directory belongs to another cluster than the one in `join`, and it stays there. Use "
-    "an empty data directory to join, or correct the addresses"
+    "this host's data directory belongs to another cluster than the one in `join`, and it stays there. "
+    "Correct the addresses, or keep that directory and use an empty data directory to join"
 )
 FORCED: Final = (
     "the directory group was recovered with force-new on the host in `join`. Keep the data directory. On "

@@ -13,11 +13,11 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.bootstrap.homes import STRANGE, Home, belongs
 from multiraft.cluster.bootstrap.identity import ANSWER_S, RUNS, check_alike, tell_which
-from multiraft.cluster.bootstrap.registration import answer_hosts, put_host
+from multiraft.cluster.bootstrap.registration import answer_hosts, is_known_at, put_host
 from multiraft.cluster.control.addresses import awaits_folder, awaits_lists, unmet_partners
 from multiraft.cluster.control.reconciler import Reconciler
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.standing import is_blank, own_groups, present
+from multiraft.cluster.machine.standing import is_blank, is_damaged, own_groups, present
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
 from multiraft.engine.groups.host_state import as_keeper
@@ -153,13 +153,20 @@ class Joining:
                 return False
             await trio.sleep(min(PAUSE_S_MAX, max(PAUSE_S, PAUSE_TIMES * (trio.current_time() - began))))
 
+    async def enter_again(self, address: str, site: Site) -> str | None:
+        """For a host whose log was repaired: get a new replica of the directory. Returns why not, if so."""
+        # That host may be of another cluster, or have removed this one.
+        if not await is_known_at(self.host, address):
+            return f"{address} does not confirm that this host is in its cluster"
+        return await self._enter_by(address, site, [])
+
     async def _enter_by(self, address: str, site: Site, groups: Sequence[tuple[GroupId, int]]) -> str | None:
         """Why not, if so."""
         host = self.host
         known = host.groups.get(DIRECTORY)
         # Members that were at this address before have to leave the directory. Whoever lets this host in may
         # not know of all of them yet: it is told again until the directory is here. This host's own stays.
-        empty = known is None or (is_blank(known) and known.member_id)
+        empty = known is None or is_damaged(known) or (is_blank(known) and known.member_id)
         body = cbor2.dumps([host.id, host.address, empty, groups, *attrs.astuple(site)])
         with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
             try:
@@ -168,6 +175,10 @@ class Joining:
                 if isinstance(answer, str):
                     return f"{address}: {answer}"
                 with as_keeper():  # an earlier try may have come so far that the directory is at work here
+                    # Only after that answer: it shows that the others have a quorum without this replica.
+                    if known is not None and is_damaged(known) and host.groups.get(DIRECTORY) is known:
+                        log.warning("rebuilding a stopped replica", group=DIRECTORY, reason=str(known.failed))
+                        await host.remove_group(DIRECTORY)
                     await host.join_group(DIRECTORY, address, role=Role.LEARNER)
             except (HostClosed, ConfigError):
                 raise

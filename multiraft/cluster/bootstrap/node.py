@@ -18,6 +18,7 @@ from multiraft.cluster.bootstrap.identity import PROGRAM, compare, why_unlike
 from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
+from multiraft.cluster.bootstrap.rejoin import must_rejoin, rejoin
 from multiraft.cluster.bootstrap.unfinished import check_not_restoring
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.machine.standing import is_blank, key_range
@@ -29,6 +30,7 @@ from multiraft.engine.groups.host_state import as_keeper
 from multiraft.engine.host.host import Host
 from multiraft.errors import (
     ConfigError,
+    GroupFailed,
     NoLeader,
 )
 from multiraft.failover import identity
@@ -116,9 +118,12 @@ class Node:
         host, cluster, config, peers = self._host, self.cluster, self._config, self._peers
         check_kept(host)
         host.upper.attach_node(self.unhealthy, partial(is_barred, cluster.router))
-        restarted = cluster.router.has_table
         join = () if isinstance(config.join, bool) else config.join
         needs_table = not isinstance(config.join, bool)
+        await host.upper.engine.find_lost(DIRECTORY)
+        known = (*join, *config.peers) if isinstance(config, ClusterConfig) else join
+        rejoins = (needs_table or DIRECTORY in host.groups) and must_rejoin(host, known)
+        restarted = cluster.router.has_table or rejoins
         cluster.overseer.starting = cluster.runs != PROGRAM  # other kinds register their RPC methods later
         cluster.router.starting = True
         if peers:
@@ -130,13 +135,16 @@ class Node:
             join = join or config.peers
             if restarted and config.restore is not None:
                 log.warning("the backup is not restored: this host already has data", backup=config.restore)
-            await self._allocate(config, restarted=restarted)
+            if not rejoins:
+                await self._allocate(config, restarted=restarted)
         async with trio.open_nursery() as nursery:
             with as_keeper():
                 for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
                     nursery.start_soon(part.run)
                 nursery.start_soon(cluster.reconciler.checker.run)
                 nursery.start_soon(cluster.reconciler.bulletin.run)
+                if rejoins:
+                    nursery.start_soon(rejoin, cluster, config.site, known)
                 nursery.start_soon(meet_moved, cluster.router)
                 nursery.start_soon(register, cluster.router, cluster.reconciler, config.site, join)
                 # A peer that does not have the new directory group yet would look like another cluster.
@@ -170,7 +178,7 @@ class Node:
             if is_restoring:
                 await allocate()
             else:
-                with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader):
+                with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader, GroupFailed):
                     await allocate()
         self._host.upper.attach_label(attrs.evolve(label, created=None, sparse=False))
 

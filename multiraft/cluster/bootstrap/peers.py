@@ -128,10 +128,12 @@ class Peers:
         if self._creates and len(self._members) == 1:
             if not host.groups:
                 await self._cluster.home.listen(report)
+            for group in self._to_create if host.groups else ():
+                await host.upper.engine.find_lost(group, is_known=True)
             await self._create()
             await say_address(host)
             first = host.groups.get(FIRST_GROUP)
-            if first is not None and len(first.members) == 1:
+            if first is not None and first.failed is None and len(first.members) == 1:
                 with trio.move_on_after(CONFIRM_S):  # so that the very first request is served
                     await self._confirm()
         elif self._creates and any(group not in host.groups for group in self._to_create):

@@ -12,9 +12,9 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import CALL, cluster_of
-from multiraft.cluster.control.reconciler import ANSWER_S, Reconciler, propose
+from multiraft.cluster.control.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.machine.machines import DIRECTORY, MOVE
-from multiraft.cluster.machine.standing import initial_hosts
+from multiraft.cluster.machine.standing import initial_hosts, is_damaged
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
 from multiraft.engine.host.host import Host
@@ -75,9 +75,16 @@ async def was_given_up(host: Host, others: Sequence[str]) -> bool:
     if not host.groups or any(each.removed is None for each in host.groups.values()):
         return False
     for address in others:
-        with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-            return not cbor.loads(await host.call(address, KNOWN, cbor2.dumps([host.id, host.address])))
+        if (is_known := await is_known_at(host, address, ANSWER_S)) is not None:
+            return not is_known
     return False
+
+
+async def is_known_at(host: Host, address: str, timeout_s: float = ANSWER_S_MAX) -> bool | None:
+    """Whether the current table of the host there lists this one. None: it does not say."""
+    with trio.move_on_after(timeout_s), suppress(MultiraftError):
+        return bool(cbor.loads(await host.call(address, KNOWN, cbor2.dumps([host.id, host.address]))))
+    return None
 
 
 async def register(router: Router, reconciler: Reconciler, site: Site, join: Sequence[str]) -> None:
@@ -94,7 +101,7 @@ async def register(router: Router, reconciler: Reconciler, site: Site, join: Seq
         if own is not None and known == row[1:] and own.address not in own.former:
             return
         try:
-            if router.has_table:
+            if router.has_table and not is_damaged(host.group(DIRECTORY)):
                 await put_host(router, *row)
         except HostClosed:
             return

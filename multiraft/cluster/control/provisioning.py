@@ -86,8 +86,11 @@ class Provisioning:
         self._calls = trio.CapacityLimiter(AT_ONCE)
         self._pending: Counter[tuple[int, ...]] = Counter()
         """Ranges by their hosts that were proposed here and are not in the table yet."""
+        self._new: set[GroupId] = set()
+        """Ranges that were asked for here and have no replica yet. No repair of the log has lost these."""
         self._deleting: dict[GroupId, KeyRange | None] = {}
         router.register(SEAL, partial(_seal, router))
+        self._host.upper.list_again = self.list_again
         self._host.answer(DELETED, self._wait_deleted)
 
     async def allocate(self, created: Sequence[GroupId], *, explicit: bool, is_peer: bool) -> None:
@@ -117,10 +120,11 @@ class Provisioning:
             rooms = self._bulletin.rooms()
             hosts = choose_hosts(router.table, router.settings.copies, silent, self._pending, rooms)
             self._pending[tuple(hosts)] += 1
+            new = random.SystemRandom().randrange(1, DIRECTORY)
+            if host.upper.engine.was_repaired():
+                self._new.add(new)
             try:
-                group = await self._repeat(
-                    "create", random.SystemRandom().randrange(1, DIRECTORY), keys.start, keys.end, hosts
-                )
+                group = await self._repeat("create", new, keys.start, keys.end, hosts)
             finally:
                 self._pending -= Counter([tuple(hosts)])
             assert isinstance(group, int)
@@ -135,6 +139,19 @@ class Provisioning:
                 why = f"the range was created, but is not serving yet; see the cluster status: {error}"
                 raise OutcomeUnknown(why) from error
             return group
+
+    async def list_again(self, group_id: GroupId) -> None:
+        """On a lone host, give a created range its keys back if a damaged log has lost the directory's entry.
+
+        Such a range has its id as its generation, and the table knows the id of every range that was dropped.
+        """
+        table, group, own = self._router.table, self._host.groups.get(group_id), self._host.id
+        if group is None or group.generation != group_id or group.membership.sealed:
+            return
+        keys, row = key_range(group), table.host(own)
+        is_unknown = table.group(group_id) is None and not table.is_dropped(group_id)
+        if keys and row and len(table.hosts) == 1 and is_unknown and table.allocation.gap_at(keys.start):
+            await self._repeat("create", group_id, keys.start, keys.end, [row.number])
 
     async def drop(self, start: bytes, *, force: bool) -> None:
         """See `Cluster.drop_range`."""
@@ -318,7 +335,9 @@ class Provisioning:
     def _founds(self, row: GroupRow, own: HostRow) -> bool:
         """Whether this host is an initial member. One that misses a membership change joins as usual."""
         is_initial = row.stamp == (0, 0) and row.id in self._router.table.allocation.created
-        return is_initial and row.has(own.number) and self._host.never_had(row.id, own.number)
+        if not (is_initial and row.has(own.number)):
+            return False
+        return row.id in self._new or self._host.never_had(row.id, own.number)
 
     def _has_dropped_data(self, keys: KeyRange) -> bool:
         groups, table = self._host.groups, self._router.table
@@ -333,6 +352,7 @@ class Provisioning:
         await self._host.group(DIRECTORY).read_barrier()
         if self._router.table.groups.get(row.id) == row and self._founds(row, own):
             await self._host.create_replica(row.id, row.members, row.key_range, own.number)
+            self._new.discard(row.id)
 
     async def _report(self, group: Group) -> None:
         """Complete a drop whose caller may have died."""

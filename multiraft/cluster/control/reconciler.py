@@ -93,7 +93,9 @@ SAVE_S: Final = 1.0
 """The table is saved once it has not changed for so long."""
 SAVE_S_MAX: Final = 10.0
 """Or once that was so long ago: while hundreds of groups move it changes all the time."""
-OUTDATED: Final = "the local replica predates a force-new on another host: `multiraft remove` it"
+OUTDATED: Final = (
+    "the local replica predates a force-new on another host: back it up, then `multiraft remove` it"
+)
 """Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
 
 log = get_logger("multiraft.cluster")

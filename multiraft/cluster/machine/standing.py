@@ -51,6 +51,11 @@ def is_stopped(group: Group) -> bool:
     return group.failed is not None and group.removed is None
 
 
+def is_damaged(group: Group) -> bool:
+    """Whether a repair of the log has stopped it."""
+    return bool(group.log.damage)
+
+
 def has_vote_to_keep(group: Group, row: GroupRow) -> bool:
     """Whether a stopped replica could vote again after a restart."""
     is_voter = any(each.id == group.member_id and each.role is Role.VOTER for each in row.members)

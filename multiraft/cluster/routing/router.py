@@ -79,6 +79,7 @@ class Router(Routes):
         self.register(RELAY, self._relay)
         self._where_timeout = Backoff(WHERE_S, WHERE_S_MAX)
         host.upper.attach_router(self._keys_taken, self._replaced, self._vacant, self._dropped_keys)
+        host.upper.listed_keys, host.upper.other_keys = self._listed_keys, self._other_keys
         host.answer(WHERE, self._where)
 
     async def _keys_taken(self, group: GroupId) -> Mapping[GroupId, KeyRange]:
@@ -112,6 +113,17 @@ class Router(Routes):
         """See `Host.replaced`, and `stamp` for what becomes of it."""
         row = self.table.groups.get(group)
         return None if row is None else TAGS + row.stamp[0] % TAGS
+
+    def _listed_keys(self, group: GroupId) -> KeyRange | None:
+        """See `UpperLayers.listed_keys`."""
+        row = self.table.groups.get(group)
+        return self._expected.get(group) if row is None else row.key_range
+
+    def _other_keys(self, group: GroupId) -> Sequence[KeyRange]:
+        """See `UpperLayers.other_keys`."""
+        listed = {row.id: row.key_range for row in self.table.groups.values()} or self._expected
+        others = (keys for id_, keys in listed.items() if group not in (id_, self.host.taken_into(id_)))
+        return [*self.table.allocation.vacant, *others]
 
     async def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
         """Keys without a range. Dropping a group that had some would delete the ranges created there."""

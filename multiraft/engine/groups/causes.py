@@ -24,7 +24,9 @@ DISK_ERRORS: Final = NO_ROOM | {
 }
 """A missing file, a denied access or a network error is as likely to come from a release."""
 SQLITE_ERRORS: Final = ("SQLITE_IOERR", "SQLITE_CORRUPT", "SQLITE_FULL", "SQLITE_NOTADB")
-WAITS: Final = "; it waits for a restart with new code, or for the operator's `multiraft remove`"
+WAITS: Final = (
+    "; it waits for a restart with new code or, if other hosts run the group, for `multiraft remove`"
+)
 
 
 def causes(error: BaseException | None) -> list[BaseException]:

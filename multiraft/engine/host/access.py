@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from multiraft.engine.groups.host_state import Replies
+from multiraft.engine.groups.waiters import TaskWaiter
 from multiraft.engine.host.calls import Calls
 from multiraft.engine.host.handover import has_lagging_target, transfer_all
+from multiraft.engine.host.registry import Registry
 from multiraft.engine.scheduler.scheduler import Scheduler
+from multiraft.errors import GroupExists, GroupMerged, GroupNotFound
+from multiraft.types import GroupId
 
 
 class EngineAccess:
@@ -16,8 +22,8 @@ class EngineAccess:
         admission: Where their requests wait while the host is overloaded.
     """
 
-    def __init__(self, scheduler: Scheduler, calls: Calls) -> None:
-        self._scheduler, self._calls = scheduler, calls
+    def __init__(self, scheduler: Scheduler, calls: Calls, registry: Registry) -> None:
+        self._scheduler, self._calls, self._registry = scheduler, calls, registry
         self.admission = scheduler.admission
 
     def passes_are_late(self) -> bool:
@@ -42,3 +48,22 @@ class EngineAccess:
     async def transfer_leaders(self) -> None:
         """Hand over all groups that another host can lead."""
         await transfer_all(self._scheduler, self._calls.farewell)
+
+    def was_repaired(self) -> bool:
+        """Whether the log was ever repaired, and so may have lost whole groups."""
+        return self._registry.was_repaired()
+
+    async def find_lost(self, group_id: GroupId, *, is_known: bool = False) -> None:
+        """Open a group as damaged if a repair has lost all of its log. See `Registry.find_lost`."""
+        if self.was_repaired() and group_id not in self._scheduler.groups:
+            self._scheduler.check_call()
+            waiter = TaskWaiter()
+            with suppress(GroupExists, GroupMerged, GroupNotFound):
+                self._registry.find_lost(group_id, waiter, is_known=is_known)
+                await waiter.wait()
+
+    def other_hosts(self) -> list[str]:
+        """The members of all groups here, and hosts that have dialed this one: a log may have lost either."""
+        memberships = {id(each.membership): each.membership for each in self._scheduler.groups.values()}
+        listed = {each.members[id_].address for each in memberships.values() for id_ in each.present}
+        return sorted({*listed, *self._scheduler.questions.linked()} - {self._calls.own.address})

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from multiraft.backoff import pause_after
 from multiraft.engine.environment import Environment
@@ -44,6 +44,11 @@ from multiraft.types import GroupId, Index
 
 if TYPE_CHECKING:
     from multiraft.engine.host.registry import Registry
+
+LOG_IS_MISSING: Final = (
+    "Restore the log or, after a repair of the log, force the group. To start empty, move the machine's "
+    "state away and keep it: it may be the last copy"
+)
 
 log = get_logger("multiraft")
 
@@ -126,7 +131,7 @@ class Halves(Births):
         except GroupExists:
             raise GroupFailed(
                 f"group {group.id} cannot split, because there is another group {new} on this host. Nothing "
-                f"is lost: remove group {new} here and restart the host"
+                f"is lost: back up group {new}, then remove it here and restart the host"
             ) from None
         try:
             machine = self.registry.machine(new)
@@ -137,7 +142,7 @@ class Halves(Births):
         if applied not in (0, HALF_INDEX, index):
             raise StateMachineFailed(
                 f"group {new} is not on this host, but its state machine has applied up to {applied}: the "
-                "log is missing. Restore the log, or delete the machine's state"
+                f"log is missing. {LOG_IS_MISSING}"
             )
         guard.require(new, "key_range", setattr, machine, "key_range", founding.key_range)
         self._making[new] = _Birth(self, group, split, founding, index, machine)

@@ -48,7 +48,7 @@ from multiraft.engine.host.health import CACHED_S, KEPT_S, HealthCheck
 from multiraft.engine.host.load import busiest
 from multiraft.engine.host.process import Young
 from multiraft.engine.host.readiness import Readiness
-from multiraft.engine.host.recovery import Recovery
+from multiraft.engine.host.recovery import Lost, Recovery
 from multiraft.engine.host.registry import Registry
 from multiraft.engine.host.tombstones import Tombstones
 from multiraft.engine.host.upper import KeysTaken, Replaced, UpperField, UpperLayers, WhyClosed
@@ -176,7 +176,7 @@ class Host(RecoveryCalls):
         self._at_files = trio.Lock()
         """Held by the one call that waits for the disk in a thread. Thousands of groups may go at once."""
         self.upper = UpperLayers()
-        self.upper.engine = EngineAccess(scheduler, calls)
+        self.upper.engine = EngineAccess(scheduler, calls, registry)
         """Where the HTTP server, the cluster and the database attach themselves. Not for programs."""
         self._recovery = recovery
         self._importer = importer
@@ -531,7 +531,8 @@ class Host(RecoveryCalls):
         if group.membership.members:
             raise MembershipRejected(
                 f"group {group.id} is at generation {generation:x} at {via}, and {group.generation:x} here: "
-                "one of them was made, forced or restored alone; remove the group from this host, then join"
+                "one of them was made, forced or restored alone. Only the replica here may have its writes: "
+                "back it up, remove the group from this host, then join"
             )
         self._scheduler.adopt_generation(group, generation)
 
@@ -836,18 +837,24 @@ class Host(RecoveryCalls):
         fail with `GroupFailed`, and those in flight have an unknown outcome. Cancellation does not stop the
         operation.
 
+        After a repair of the log, the group continues from its machine's durable state or its newest
+        snapshot, with the entries that follow without a gap. Its status has a warning that says which writes
+        may be missing.
+
         Returns:
             A new `Group` object, already leading. The old one stays stopped.
 
         Raises:
             GroupNotFound: The group is not on this host.
             NotMember: This host was still joining and has no data.
-            GroupFailed: The log is damaged, or ends by merging a group that has since continued, or a
-                merge is not durable here within `leader_wait_s`. Nothing was changed.
+            GroupFailed: The log is damaged and another host runs the group, or the log ends by merging a
+                group that has since continued, or a merge is not durable here within `leader_wait_s`.
+                Nothing was changed.
             MembershipRejected: The group belongs to a cluster, and has a leader or keys that were dropped.
             SnapshotInvalid, StateMachineFailed: Its state cannot be rebuilt. It is unchanged and stopped.
             StorageFailed, HostClosed: The host has stopped.
         """
+        lost = await self._prepare_damaged(group_id)
         dropped = () if self.upper.dropped_keys is None else await self.upper.dropped_keys(group_id)
         await self._merge_is_durable(group_id)
         await self._settled([group_id])
@@ -858,24 +865,22 @@ class Host(RecoveryCalls):
             # It reopens from its durable state, and could not repeat a merge whose other group has ended.
             remedy = "Repeat the call later" if group.failed is None else "Restart the host first"
             raise GroupFailed(f"group {group_id} has a merge that is not durable here yet. {remedy}")
-        if group.log.damage:
-            raise GroupFailed(
-                f"group {group_id}: {group.log.damage}: too little is left to recover from. Remove the "
-                "group here, and restore it from a snapshot file with restore_group"
-            )
-        if not group.log.snapshot_point.data:
+        if bool(group.log.damage) != (lost is not None):
+            raise GroupFailed(f"group {group_id} was replaced meanwhile")
+        if lost is None and not group.log.snapshot_point.data:
             raise NotMember(f"this host was about to join group {group_id} and has nothing of it yet")
         # Without `check_quorum` a member goes on leading with nobody behind it.
         may_lead_nobody = group.raft.leader == group.member_id and not self.config.check_quorum
         if group.failed is None and group.raft.leader and not may_lead_nobody:
             # It is at work. The others would go on as well, and a cluster's router find either.
             self._scheduler.check_kept(group_id)
-        self._scheduler.splits.merges.check_forced(group)
+        if lost is None:  # else only a new machine can tell where it stands
+            self._scheduler.splits.merges.check_forced(group)
         _check_not_dropped(group, dropped)
         # A removed member's id stays removed.
-        own = pick_id(group.membership.spent) if group.meta.removed else group.member_id
+        own = pick_id(group.membership.spent) if group.meta.removed or not group.log.meta else group.member_id
         waiter = TaskWaiter()
-        self._recovery.force(group, own, random_id(), waiter)
+        self._recovery.force(group, own, random_id(), waiter, lost)
         new = cast("Group", await waiter.wait())
         log.warning(
             "forced a new single-member group",
@@ -883,8 +888,35 @@ class Host(RecoveryCalls):
             generation=new.generation,
             member=own,
             last_index=new.meta.forced_at - 1,
+            **({} if lost is None else {"missing": new.warnings["forced"]}),
         )
         return await _leading(new)
+
+    async def _prepare_damaged(self, group_id: GroupId) -> Lost | None:
+        """None: the group's log is not damaged. Raises: GroupFailed if it must not be forced here."""
+        if not is_member_id(group_id):
+            return None
+        await self._settled([group_id])
+        listed, group = self.upper.listed_keys(group_id), self.groups.get(group_id)
+        if not self.upper.engine.was_repaired() or not (group is None or group.log.damage):
+            return None
+        # A damaged replica hears no leader, and may have forgotten that its group has other members.
+        if running := await self._readiness.running_at(group_id, self.upper.engine.other_hosts()):
+            if group is None:
+                return None
+            raise GroupFailed(
+                f"the log of group {group_id} is damaged here, and the host at {running[0]} runs the group. "
+                "If it has no quorum, force it there"
+            )
+        await self.upper.engine.find_lost(group_id, is_known=listed is not None)
+        group, directory = self.group(group_id), self.groups.get(DIRECTORY)
+        lacks_table = directory is not None and directory is not group and directory.log.damage
+        if lacks_table and listed is None:  # only the table may still know its keys
+            raise GroupFailed(f"force the directory group, {DIRECTORY}, before group {group_id}")
+        if self.upper.list_again is not None:
+            await self.upper.list_again(group_id)
+        replaced = None if self.replaced is None else self.replaced(group_id)
+        return Lost(listed, partial(self.upper.other_keys, group_id), replaced)
 
     async def _merge_is_durable(self, group_id: GroupId) -> None:
         """Wait up to `leader_wait_s` for that. A stopped group makes no progress."""

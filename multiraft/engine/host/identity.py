@@ -83,8 +83,8 @@ def start_identity(
     elif is_known():
         raise StorageFailed(
             f"{data_dir}/{NAME} is missing, and other hosts would refuse this one without it. Was the data "
-            "directory copied in part? Restore the file, or remove this host from its groups and start with "
-            "an empty directory"
+            "directory copied in part? Restore the file. If other hosts have its groups, you can instead "
+            "remove this host from its groups and start with an empty directory"
         )
     else:
         identity = Identity(cluster_id, random((1 << 63) - 1) + 1, 1, promise_us, log_end)

@@ -34,6 +34,8 @@ ASKED_MAX: Final = 2048
 """Leaderless groups that are asked about. Further ones count against the host."""
 ANSWER_S: Final = 0.25
 """How long a probe waits for another host. After that its previous answer holds."""
+ASKED_TIMES: Final = 8
+"""How often a host is asked before its replica counts as lost."""
 PATIENCE_TIMEOUTS: Final = 4
 """Election timeouts for a group to replace its leader, and for a started host to reach the others.
 A call that takes longer on all of a group's hosts counts as hung."""
@@ -175,6 +177,21 @@ class Readiness:
                     self._not_running[address] = {*cbor.loads(answer)}
 
         await run_each(ask, sorted(asked))
+
+    async def running_at(self, group: GroupId, addresses: Iterable[str]) -> list[str]:
+        """Those of these hosts that say that they run a replica of the group."""
+        found: list[str] = []
+
+        async def ask(address: str) -> None:
+            # More than once: a question is lost while its link opens.
+            for _ in range(ASKED_TIMES):
+                answer = await ask_once(self._questions, address, NOT_RUNNING, cbor2.dumps([group]), ANSWER_S)
+                if answer is not None:
+                    found.extend([] if cbor.loads(answer) else [address])
+                    return
+
+        await run_each(ask, addresses)
+        return sorted(found)
 
     def _answer(self, _: Hello, body: bytes) -> bytes | None:
         groups, hung = self._host.groups, self._in_one_call(self._patience_s)

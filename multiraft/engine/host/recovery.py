@@ -5,13 +5,14 @@ know or promised: see docs/invariants.md for why, and for what a power cut leave
 
 `force`: the group stops here; what it has under way in the workers and in the log comes to its
 end; its machine is brought up anew, as after a restart; then one batch of the log makes it so.
+If its log is damaged, that batch also replaces the log by what remains.py makes of it.
 `restore`: the snapshot's file is written as one of the new group; then one batch makes the group;
 then its machine is restored.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
@@ -22,19 +23,34 @@ from multiraft.engine.groups.contract import inner, restore
 from multiraft.engine.groups.forced import Forced
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.guard import PromiseBroken, failure_in, shown
+from multiraft.engine.groups.halves import Split
+from multiraft.engine.groups.logged import freezes_of
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.host.registry import Registry, check_is_new
+from multiraft.engine.host.remains import Remains, Surroundings, newest_file, remains_of
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.engine.snapshots.standing import Standing, standing_of
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
-from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
+from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine, WriteBatch
 from multiraft.messages import EntryKind, HardState, Run
 from multiraft.protocols import FIRST_ENTRY_PROTOCOL
-from multiraft.types import GroupId, MemberId
+from multiraft.types import GroupId, Index, KeyRange, MemberId
 
 NO_SEQUENCE: Final = (1 << 40) - 1
 """No proposal has this number, so none takes that entry's result."""
+
+
+@attrs.frozen
+class Lost:
+    """What a host's cluster knows of a group whose log is damaged."""
+
+    listed: KeyRange | None
+    """Its keys by the routing table."""
+    taken: Callable[[], Iterable[KeyRange]]
+    """Keys that are vacant, or those of other ranges."""
+    replaced: int | None
+    """See `Host.replaced`."""
 
 
 class Recovery:
@@ -47,11 +63,13 @@ class Recovery:
         self.registry = registry
         self.access = scheduler.machine_access
 
-    def force(self, group: Group, member: MemberId, generation: int, waiter: Waiter) -> None:
+    def force(
+        self, group: Group, member: MemberId, generation: int, waiter: Waiter, lost: Lost | None = None
+    ) -> None:
         """Have `member`, here, go on alone at `generation`; `waiter` gets the new `Group`.
 
         Until then no group of that id is here. If its state cannot be brought back, the group as it
-        was comes back, stopped, and nothing was written.
+        was comes back, stopped, and nothing was written. A group with a damaged log needs `lost`.
 
         Raises:
             GroupNotFound: It is not here any more.
@@ -62,7 +80,10 @@ class Recovery:
         stopped = GroupFailed(f"group {group_id} was stopped here by force_new_group")
         self.scheduler.drop_group(group, stopped)
         self.registry.reserve({group_id: (generation, group.generation, *group.meta.former)}, waiter)
-        _Forcing(self, group, member, generation, waiter).begin()
+        if lost is None:
+            _Forcing(self, group, member, generation, waiter).begin()
+        else:
+            _Mending(self, group, member, generation, waiter, lost).begin()
 
     def restore(
         self,
@@ -129,6 +150,7 @@ class _Forcing:
         self._group = group
         self._id = group.id
         self._member = member
+        self._forced = Forced(member, recovery.env.hello.address)
         self._generation = generation
         self._waiter = waiter
         self._files: list[SnapshotFile] = []
@@ -163,7 +185,7 @@ class _Forcing:
         try:
             machine = self._new_machine()
             check_is_new(self._id, machine, spoiled)
-            standing = standing_of(log, self._files, machine)
+            standing = self._standing(log, machine)
         except MultiraftError as error:
             self._failed(error)
             return
@@ -176,6 +198,9 @@ class _Forcing:
             self._recovery.restore_machine(log, machine, standing, write, failed)
         else:
             write()
+
+    def _standing(self, log: GroupLog, machine: StateMachine) -> Standing:
+        return standing_of(log, self._files, machine)
 
     def _not_restored(
         self, log: GroupLog, machine: StateMachine, file: SnapshotFile | None, error: MultiraftError
@@ -195,15 +220,24 @@ class _Forcing:
 
     def _write(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
         """All of it in one batch, so that a power cut leaves the old generation or the new one."""
-        forced = Forced(self._member, self._recovery.env.hello.address)
-        last, state = log.last_index(), log.hard_state
-        meta = GroupMeta.decode(log.meta).forced(self._member, self._generation, last)
-        # The term is new, as after an election: higher than any that this member voted in or has entries of.
-        term = max(state.term, log.term(last)) + 1
-        payload = forced.conf_change().encode()
-        run = Run.of([payload], EntryKind.CONF_CHANGE_V2, first=last + 1, term=term)
+        last = log.last_index()
         batch = self._store.batch()
-        batch.meta(self._id, meta.encode())
+        batch.meta(self._id, GroupMeta.decode(log.meta).forced(self._member, self._generation, last).encode())
+        self._finish(batch, last, log.term(last), log, machine, standing)
+
+    def _finish(
+        self,
+        batch: WriteBatch,
+        last: Index,
+        last_term: int,
+        log: GroupLog,
+        machine: StateMachine,
+        standing: Standing,
+    ) -> None:
+        # The term is new, as after an election: higher than any that this member voted in or has entries of.
+        term = max(log.hard_state.term, last_term) + 1
+        payload = self._forced.conf_change().encode()
+        run = Run.of([payload], EntryKind.CONF_CHANGE_V2, first=last + 1, term=term)
         runs = [run, *self._recovery.first_entries(machine, self._member, last + 2, term)]
         batch.append(self._id, runs)
         # Everything in the log is committed: no other member is left that would have to agree.
@@ -215,13 +249,97 @@ class _Forcing:
             self._recovery.access.close(self._id, self._group.machine)
         registry = self._recovery.registry
         registry.release(self._id)
-        self._scheduler.pending_calls.resolve(self._waiter, registry.bring_back(log, machine, standing))
+        group = registry.bring_back(log, machine, standing)
+        self._opened(group)
+        self._scheduler.pending_calls.resolve(self._waiter, group)
+
+    def _opened(self, group: Group) -> None:
+        """The group is back, and its caller does not know yet."""
 
     def _failed(self, error: MultiraftError) -> None:
         """Nothing was written: the group comes back as it was, stopped."""
         self._recovery.groups[self._id] = self._group
         self._scheduler.stopped(self._group)
         self._recovery.registry.give_up([self._id], self._waiter, error)
+
+
+class _Mending(_Forcing):
+    """The same for a group whose log is damaged."""
+
+    _remains: Remains
+    _meta: GroupMeta
+    """Of the generation that ends."""
+
+    def __init__(
+        self, recovery: Recovery, group: Group, member: MemberId, generation: int, waiter: Waiter, lost: Lost
+    ) -> None:
+        super().__init__(recovery, group, member, generation, waiter)
+        self._lost = lost
+
+    def _standing(self, log: GroupLog, machine: StateMachine) -> Standing:
+        file, replaced = newest_file(log, self._files), self._lost.replaced
+        self._meta = self._group.meta
+        if not log.meta:
+            former = {} if replaced is None else {replaced: -1}
+            self._meta = GroupMeta(self._member, 0 if file is None else file.generation, former=former)
+        around = Surroundings(self._lost.listed, self._first_inside, self._merged_end, self._may_replay)
+        self._remains = remains_of(log, file, machine, self._forced, around)
+        self._scheduler.splits.merges.check_forced(self._group, self._remains.standing.index)
+        return self._remains.standing
+
+    def _ranges(self) -> Iterator[tuple[Group, KeyRange]]:
+        """The other ranges here. Groups that are in no cluster may share keys, and say nothing."""
+        if getattr(self._recovery.env.machines, "of_cluster", False):
+            for each in self._recovery.groups.values():
+                if each.removed is None and (keys := each.membership.key_range) is not None:
+                    yield each, keys
+
+    def _first_inside(self, own: KeyRange) -> bytes | None:
+        inside = ((each, keys.start) for each, keys in self._ranges() if own.start < keys.start in own)
+        return min((start for each, start in inside if not freezes_of(each)), default=None)
+
+    def _merged_end(self, end: bytes) -> bytes | None:
+        """The keys that follow are the group's if it has merged another one, and nothing else has them."""
+        has_merged = any(each.into == self._id for each in self._scheduler.merged.values())
+        if not (has_merged and self._lost.listed):
+            return end
+        taken = (*self._lost.taken(), *(keys for _, keys in self._ranges()))
+        return min(
+            (max(end, each.start) for each in taken if each.end is None or each.end > end), default=None
+        )
+
+    def _may_replay(self, split: Split) -> bool:
+        registry = self._recovery.registry
+        return split.group not in self._recovery.groups or registry.has(split.group, split.generation)
+
+    def _write(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
+        """The state first: the new log has no entries from which a power cut could rebuild it."""
+
+        def synced(_: None, error: BaseException | None) -> None:
+            if error is None:
+                self._rewrite(log, machine, standing)
+            else:
+                self._failed(failure_in(self._id, "sync", error))
+
+        access = self._recovery.access
+        access.run_apart(self._id, machine, partial(access.sync, self._id, machine), synced)
+
+    def _rewrite(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
+        """The mark of damage goes in the batch that begins the generation, or the old member could vote."""
+        remains, before, batch = self._remains, log.snapshot_point, self._store.batch()
+        if before.data and before.index == remains.point.index:
+            # The entries below it stay: they show that a durable machine lacks nothing.
+            batch.compact(self._id, remains.point, log.first_index() - 1, log.state())
+        else:
+            batch.snapshot(self._id, remains.point)
+        batch.append(self._id, remains.runs)
+        batch.mark(self._id, self._meta.forced(self._member, self._generation, remains.last).encode(), "")
+        self._finish(batch, remains.last, remains.term, log, machine, standing)
+
+    def _opened(self, group: Group) -> None:
+        group.warn("forced", f"recovered from a damaged log: {self._remains.missing}")
+        if group.failed is None and group.membership.unions:
+            self._scheduler.splits.look(group)
 
 
 @attrs.define(eq=False)

@@ -17,7 +17,8 @@ from multiraft.engine.groups.meta import GroupMeta, forgotten
 from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.groups.waiters import Nobody
 from multiraft.engine.host.deletion import PARTLY_DELETED, Deletion
-from multiraft.engine.host.halves import Halves
+from multiraft.engine.host.halves import LOG_IS_MISSING, Halves
+from multiraft.engine.host.remains import members_in
 from multiraft.engine.host.unions import Unions
 from multiraft.engine.raft.core import CoreConfig, Raft
 from multiraft.engine.scheduler.scheduler import Scheduler
@@ -370,7 +371,7 @@ class Registry:
         if applied := self._guard.require(group_id, "applied_index", applied_of, machine):
             raise StateMachineFailed(
                 f"group {group_id} is not on this host, but its state machine has applied up to {applied}: "
-                "the log is missing. Restore the log, or delete the machine's state"
+                f"the log is missing. {LOG_IS_MISSING}"
             )
 
     def _check_machine(self, group_id: GroupId, machine: StateMachine) -> None:
@@ -447,9 +448,49 @@ class Registry:
         if lost is not None and unknown is not None:
             raise GroupFailed(
                 f"group {unknown} may have been on this host before its log was damaged ({lost.damage}), so "
-                "it cannot reuse its old member id: create it on a host with an empty data directory, under "
-                "new member ids"
+                "it cannot reuse its old member id. If it was here, `multiraft recover force-new` recovers "
+                "its state. Otherwise join it, or create it without a list of members"
             )
+
+    def find_lost(self, group_id: GroupId, waiter: Waiter, *, is_known: bool) -> None:
+        """Open a group as damaged, all of whose records a repair of the log has lost.
+
+        `waiter` gets None. Unless it `is_known` to have been here, its machine or files must show that.
+
+        Raises: GroupExists, GroupMerged, StateMachineFailed.
+        """
+        self.reserve({group_id: ()}, waiter)
+        store, pending = self._env.store, self._scheduler.pending_calls
+
+        def look(has_files: bool) -> None:
+            try:
+                machine = self._guard.require(group_id, FACTORY, self.machine, group_id)
+                applied = self._guard.require(group_id, "applied_index", applied_of, machine)
+            except MultiraftError as error:
+                self.give_up([group_id], waiter, error)
+                return
+            if not (is_known or has_files or applied):
+                self._access.close(group_id, machine)
+                self.give_up([group_id], waiter, GroupNotFound(group_id))
+                return
+            batch = store.batch()
+            batch.create(group_id, b"", HardState(), Snapshot())
+            batch.mark(group_id, b"", f"the log was damaged ({store.groups()[UNKNOWN_GROUPS].damage})")
+            self._scheduler.submit(batch, partial(written, machine))
+
+        def written(machine: StateMachine) -> None:
+            self.release(group_id)
+            self._open_damaged(store.groups()[group_id], machine)
+            pending.resolve(waiter, None)
+
+        self._scheduler.file_executor.submit(
+            partial(self._env.snapshots.files, group_id),
+            lambda files, _: self._access.when_idle(partial(look, bool(files))),
+        )
+
+    def was_repaired(self) -> bool:
+        """Whether the log may have lost whole groups."""
+        return UNKNOWN_GROUPS in self._env.store.groups()
 
     def _open_damaged(self, log: GroupLog, machine: StateMachine) -> None:
         """Open a group that must not take part, as it may have lost its vote, or what it acknowledged.
@@ -458,16 +499,15 @@ class Registry:
         """
         meta = GroupMeta.decode(log.meta) if log.meta else GroupMeta(_MEMBER_UNKNOWN)
         point = log.snapshot_point
-        membership = Membership.decode(point.data) if point.data else Membership({})
+        membership = members_in(log)
         applied = min(point.index, log.last_index())
         core = self._core_config(meta, restarted=True)
         raft = Raft(core, LogReader(log, applied), self._env.random, applied=applied)
         group = Group(self._scheduler, log.group, meta, membership, raft, log, machine)
         group.stop(
             GroupFailed(
-                f"group {log.group} is stopped on this host: {log.damage}. Remove the group here, remove "
-                "this member from it, and bring it back under a new member id; or restore this host from "
-                "its peers"
+                f"group {log.group} is stopped on this host: {log.damage}. If no other host has the group, "
+                "run `multiraft recover force-new --all --yes`. Otherwise see docs/recovery.md"
             )
         )
         group.tell_keys()

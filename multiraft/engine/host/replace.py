@@ -51,7 +51,7 @@ def values_in(path: str, data: bytes, newest: int = FORMAT) -> dict[str, Any]:
 
 
 def damaged(path: str, error: Exception) -> StorageFailed:
-    return StorageFailed(f"{path} is damaged ({error!r}); restore this host from its peers")
+    return StorageFailed(f"{path} is damaged ({error!r}); keep the data directory, and see docs/recovery.md")
 
 
 def replace_values(files: Files, folder: str, name: str, values: Mapping[str, Any]) -> None:

@@ -73,6 +73,9 @@ class Unions(Endings):
     def under_way(self, group_id: GroupId) -> bool:
         return group_id in self._ending
 
+    def is_changing(self, group_id: GroupId) -> bool:
+        return self.registry.is_changing(group_id)
+
     def is_taking_in(self, group_id: GroupId) -> bool:
         """Whether a group that ended in this one is not deleted yet."""
         return bool(self.taken_in(group_id))

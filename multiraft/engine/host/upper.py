@@ -23,6 +23,8 @@ WhyClosed = Callable[[], str | None]
 KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
 Replaced = Callable[[GroupId], int | None]
 Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
+ListedKeys = Callable[[GroupId], KeyRange | None]
+OtherKeys = Callable[[GroupId], Sequence[KeyRange]]
 StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
 MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
 IsExcused = Callable[[GroupId], bool]
@@ -57,6 +59,12 @@ class UpperLayers:
     """Keys that a restored group must not have."""
     dropped_keys: Vacant | None = None
     """Keys that a forced group must not have."""
+    listed_keys: ListedKeys = lambda _group: None
+    """A range's keys by the routing table."""
+    other_keys: OtherKeys = lambda _group: ()
+    """The keys that are vacant by that table, or belong to another range that this one has not merged."""
+    list_again: Callable[[GroupId], Awaitable[None]] | None = None
+    """Called before a group with a damaged log is forced: the routing table may have lost it."""
     why_not_bootstrap: Callable[[], Awaitable[str | None]] | None = None
     """Asked by `found_groups` once all peers have agreed."""
     label: Label = attrs.Factory(Label)

@@ -80,6 +80,10 @@ class Endings(ABC):
     def tick(self) -> None:
         """Look again whether states are durable."""
 
+    def is_changing(self, group_id: GroupId) -> bool:  # noqa: ARG002 - a default
+        """Whether an absent group may be back in a moment, as while it is forced."""
+        return False
+
 
 class _Asked:
     """A change of a group that is asked for until what it is for is so."""
@@ -267,7 +271,7 @@ class Merges:
             return True
         left = self._host.groups.get(freeze.left)
         if left is None:
-            if right.meta.forced_at > freeze.index:
+            if right.meta.forced_at > freeze.index and not self.endings.is_changing(freeze.left):
                 return True  # people have decided that it goes on from what is here
             # So they have by dropping it without a quorum. With one, its seal waits for a merge to end.
             if self._host.keeper is not None and self._host.keeper.outlives(right.id, freeze.left):
@@ -321,19 +325,22 @@ class Merges:
                 return True
         return False
 
-    def check_forced(self, left: Group) -> None:
+    def check_forced(self, left: Group, stands: Index = 0) -> None:
         """Before all that the log of `left` has here is taken for committed, unions among it.
+
+        `stands`: the index of its new machine, if its log is damaged.
 
         Raises: GroupFailed when one of those may never have been decided, and the right group went on.
         """
         for unite, index in _unions_above(left.log, left.applied):
             right = self._host.groups.get(unite.group)
-            if index <= left.machine_at or (right is not None and _is_still_frozen(right.log, unite)):
+            is_applied = index <= max(left.machine_at, stands)
+            if is_applied or (right is not None and _is_still_frozen(right.log, unite)):
                 continue
             raise GroupFailed(
                 f"the log of group {left.id} ends by merging group {unite.group}, which has since continued "
                 "separately or is missing here, so acknowledged writes would be lost. Restore the group "
-                "from a snapshot file with restore_group"
+                "from a snapshot file with restore_group, and copy that file elsewhere first"
             )
 
     # --- at the union's place in the left log --------------------------------------------------------
@@ -358,7 +365,7 @@ class Merges:
             trouble = "is not here"
         raise GroupFailed(
             f"group {left.id} must merge group {unite.group}, which {trouble}. Fix that and restart the "
-            "host, or remove both groups here and join again"
+            "host. Only if other hosts run the merged group, remove both groups here and join again"
         ) from (None if right is None else right.failed)
 
     def has_reached(self, right: Group, unite: Unite) -> bool:
@@ -440,7 +447,7 @@ def _warn_of(right: Group, freeze: Freeze) -> None:
     text = (
         f"group {right.id} is frozen until it merges into group {freeze.left}; both need a majority. If "
         f"group {freeze.left} has left all of this group's hosts, check whether it has this group's state. "
-        "If so, remove this group; if not, force_new_group ends the wait"
+        "Only if it has, remove this group; if not, force_new_group ends the wait"
     )
     right.warn("frozen", text)
     logger.warning("a merge is stuck", group=right.id, reason=text)

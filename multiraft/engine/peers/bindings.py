@@ -168,7 +168,7 @@ class Bindings:
         if generation in group.meta.former:
             text = (
                 f"the host at {peer.address} still has member {message.sender} from before a force-new and "
-                "is ignored; remove the group there, and let that host join"
+                "is ignored. It may have later writes: back it up, remove the group there, and let it join"
             )
         else:
             text = self._other(peer, group, generation)
@@ -207,7 +207,7 @@ class Bindings:
         return (
             f"the host at {peer.address} has group {group.id} at generation {generation:x}, this one at "
             f"{group.generation:x}: one side was created with other members, forced or restored. To keep "
-            "the other one, remove the group from this host and join again"
+            "the other one, back this one up, remove the group from this host and join again"
         )
 
     def _may_tell(self, group: Group, host_id: int, generation: int) -> bool:

@@ -20,6 +20,10 @@ INITIAL_INDEX = 1
 CHECKED_BYTES = 64 * 1024
 """Entries read at a time where a log is looked through."""
 
+_OR_REJOIN = (
+    "If other hosts have the group, you can instead remove it here, and this member from it, and join again"
+)
+
 
 def usable_file(log: GroupLog, files: list[SnapshotFile]) -> SnapshotFile | None:
     """The newest file that fits the log, so that its state may be restored and the log followed.
@@ -67,7 +71,7 @@ def _check_reached(log: GroupLog, files: list[SnapshotFile]) -> None:
             raise MemberForgotten(
                 f"group {log.group}: {file.path} was taken here at index {file.snapshot.index}, and the log "
                 f"ends at {last}: it lost entries, as when an older copy is put back. Bring back the log "
-                "that belongs to it; or remove the group here, and this member from it, and join again"
+                f"that belongs to it. {_OR_REJOIN}"
             )
 
 
@@ -88,7 +92,7 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
         raise StorageFailed(
             f"group {log.group}: the state machine has applied up to {applied}, but the log ends at "
             f"{log.last_index()}: the log lost entries, or that state is not this log's. Give the host back "
-            "the log that belongs to it; or remove the group here, and this member from it, and join again"
+            f"the log that belongs to it. {_OR_REJOIN}"
         )
 
     def lacks(index: Index) -> bool:
@@ -100,8 +104,7 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     if point > INITIAL_INDEX and lacks(point):
         raise SnapshotInvalid(
             f"group {log.group}: the log needs an intact snapshot file at index {point} or above, and none "
-            "is left. Restore the `snapshots` directory, or a durable state machine's own files. If other "
-            "hosts have the group, you can instead remove it here, and this member from it, and join again"
+            f"is left. Restore the `snapshots` directory, or a durable machine's own files. {_OR_REJOIN}"
         )
     return Standing(file, max(applied, point), restore=False)
 
