@@ -348,20 +348,21 @@ class LoggedState:
 
 
 _LOST_SEQUENCE: Final = 1
-"""Marks placeholders. Raft's own entries have no origin either, but their sequence is 0."""
+"""Marks the last placeholder of a gap. Raft's own entries have no origin either, but their sequence is 0."""
 _LOST_RUN_ENTRIES: Final = 4096
 
 
 def lost_runs(first: Index, last: Index, term: int) -> Iterator[Run]:
     """Placeholders for entries that a damaged log has lost. They reach no state machine."""
-    for at in range(first, last + 1, _LOST_RUN_ENTRIES):
-        count = min(_LOST_RUN_ENTRIES, last + 1 - at)
-        yield Run.of([b""] * count, first=at, term=term, sequence=_LOST_SEQUENCE)
+    for at in range(first, last, _LOST_RUN_ENTRIES):
+        yield Run.of([b""] * min(_LOST_RUN_ENTRIES, last - at), first=at, term=term)
+    if first <= last:  # the mark is on a run of its own, as a run that is cut loses it
+        yield Run.of([b""], first=last, term=term, sequence=_LOST_SEQUENCE)
 
 
 def is_lost(run: Run) -> bool:
-    """Whether the run is from `lost_runs`."""
-    return not (run.origin or run.kind or run.size) and run.sequence >= _LOST_SEQUENCE
+    """Whether the run is the last one from `lost_runs`."""
+    return not (run.origin or run.kind or run.size) and run.sequence == _LOST_SEQUENCE
 
 
 class WriteBatch(Protocol):

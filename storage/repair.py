@@ -238,14 +238,16 @@ def _records(found: Salvage) -> Iterator[bytes]:
 
 
 def _damaged_records(log: StoredGroup, damaged: DamagedGroup, damage: str) -> Iterator[bytes]:
-    group, last = log.group, log.last_index()
-    first = last + 1 if damaged.kept is None else damaged.kept[0]
+    group, point = log.group, log.snapshot_point if log.point else Snapshot()
+    first, last = damaged.kept or (log.last_index() + 1, log.last_index())
     yield pack_meta(group, log.meta, damage)
     yield pack_hard_state_record(group, attrs.evolve(log.hard_state, commit=damaged.commit))
     yield _point_record(log) if log.point else _lost_point(group, first - 1, log.term(min(first, last)))
     for begin, end in damaged.dropped:
         yield from _entry_records(log, first, begin - 1)
-        for run in lost_runs(begin, end, log.term(begin - 1)):
+        # A snapshot file counts only where the log has its term.
+        term = point.term if begin <= point.index <= end else log.term(begin - 1)
+        for run in lost_runs(begin, end, term):
             yield b"".join(pack_entries(ENTRIES, group, run))
         first = end + 1
     yield from _entry_records(log, first, last)

@@ -215,10 +215,11 @@ def _front(reader: _Reader, readable: Side) -> Damage | None:
 
 
 def _damaged(log: StoredGroup) -> DamagedGroup:
-    rows, last = log.rows or (), log.last_index()
+    # The entries up to a snapshot point have existed, and the log must lead up to it.
+    rows, last = log.rows or (), max(log.last_index(), log.snapshot_point.index if log.point else 0)
     first = log.first_index() if log.point or not rows else rows[FIRST]
-    starts, ends = rows[FIRST::STRIDE], [first - 1, *rows[LAST::STRIDE]]
-    gaps = tuple((end + 1, start - 1) for end, start in zip(ends, starts, strict=False) if start > end + 1)
+    starts, ends = [*rows[FIRST::STRIDE], last + 1], [first - 1, *rows[LAST::STRIDE]]
+    gaps = tuple((end + 1, start - 1) for end, start in zip(ends, starts, strict=True) if start > end + 1)
     commit = min(max(log.hard_state.commit, first - 1), last)
     return DamagedGroup(log.group, commit, (first, last) if last >= first else None, gaps)
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
 from typing import Any, Final
 
 import click
@@ -90,7 +91,7 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
             missing[group_id] = "; ".join(forced["warnings"])
             if not as_json:
                 keys = key_range(group_id, forced["keys"], chars=None)
-                print(f"group {group_id}{f' ({keys})' if keys else ''}: {missing[group_id]}")
+                click.echo(f"group {group_id} {keys}".rstrip() + f": {missing[group_id]}")
         return "recovered"
 
     ids = [row["id"] for row in api.groups()]
@@ -115,23 +116,26 @@ def _has_lost_quorum(group: dict[str, Any], running: set[str], own: str) -> bool
     return group["leader"] is None and 2 * sum(voters) <= len(voters)
 
 
-def _stages(api: Api, ids: list[int], *, is_alone: bool) -> Iterator[list[int]]:
-    """The groups in the order in which to force them.
+def force_order(groups: Sequence[dict[str, Any]]) -> list[list[int]]:
+    """Stages of groups that may be forced at once.
 
     A group is absent while it is being forced, and the left group of a merge stops unless it finds the right
     one running. So a frozen group comes after all others, whose logs then decide about it; or before them, if
     it is damaged. A damaged directory group is first, as its table has keys that other logs may have lost.
     """
-    with ThreadPoolExecutor(AT_ONCE) as pool:
-        groups = [*filter(None, pool.map(partial(_group, api), ids))]
 
     def stage(group: dict[str, Any]) -> int:
         if group["id"] == DIRECTORY:
             return 0 if group.get("damaged") else 4
         return (1 if group.get("damaged") else 3) if group.get("frozen") else 2
 
-    for number in range(5):
-        yield [group["id"] for group in groups if stage(group) == number]
+    return [[each["id"] for each in same] for _, same in groupby(sorted(groups, key=stage), stage)]
+
+
+def _stages(api: Api, ids: list[int], *, is_alone: bool) -> Iterator[list[int]]:
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        groups = [*filter(None, pool.map(partial(_group, api), ids))]
+    yield from force_order(groups)
     if is_alone:  # ranges of which a damaged log has lost everything
         with suppress(NoCluster):
             found, here = api.get("cluster", "groups", "hosts"), {row["id"] for row in api.groups()}

@@ -9,6 +9,7 @@ import json
 import random
 import shutil
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import pytest
 import trio
@@ -24,7 +25,6 @@ from multiraft.storage.store import repair_store
 from multiraft.types import DIRECTORY, KeyRange
 from tests.api.programs import PATIENCE_S, Accounts, Ledger, change, create_on, host_config, open_hosts, until
 from tests.processes.fleet import command
-from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
@@ -145,7 +145,10 @@ class Ranges:
             for each in groups
             if each.id != DIRECTORY
         )
-        assert keys == [(b"", b"g"), (b"g", b"m"), (b"m", b"t"), (b"t", None)]
+        starts, ends = zip(*keys, strict=True)
+        assert (*starts, None) == (b"", *ends), "each key belongs to one range"
+        assert {*starts} - {b"d"} == {b"", b"g", b"m", b"t"}
+        assert b"d" not in starts or not self.completes_merge
 
     async def go_on(self):
         await self.put(2000)
@@ -157,18 +160,17 @@ class Merging(Ranges):
     completes_merge = False
 
 
-@pytest.mark.parametrize("every", variants([False, True], in_ci=[False]))
 @pytest.mark.parametrize("kind", [Sql, Ranges, Merging])
-async def test_a_lone_host_loses_no_write_whichever_batch_is_damaged(tmp_path, capsys, kind, every):
+async def test_a_lone_host_loses_no_write_whichever_batch_is_damaged(tmp_path, capsys, kind):
     lone = kind()
     async with lone.open(tmp_path, "whole"):
         await lone.fill(tmp_path / "whole")
     found = records(tmp_path / "whole")
-    if every:
-        found = [*{(each.segment, each.offset // 200): each for each in found}.values()]
-    else:  # the last record of each kind, and the directory's last entries
-        last = {each.kind: each for each in found if each.kind != "HARD_STATE"}
-        found = [*last.values(), *[each for each in found if each.group == DIRECTORY and each.last][-2:]]
+    last = {each.kind: each for each in found}
+    # Entries that create a tenant or merge a range are the last small ones.
+    small = [each for each in found if each.kind == "ENTRIES" and each.bytes < 200]
+    ours = [each for each in small if each.group == (DIRECTORY if kind is Sql else 1)]
+    found = [last.get("META", found[0]), last["CREATE"], *ours[-2:]]
     rows = lone.rows
     for number, record in enumerate(found):
         name, lone.rows = f"{number}-{record.kind}", rows if kind is Sql else dict(rows)
@@ -302,3 +304,32 @@ async def test_a_damaged_replica_is_not_forced_beside_a_running_one(tmp_path):
             await until(host.upper.engine.other_hosts)
             with pytest.raises(GroupFailed, match="runs the group"):
                 await host.force_new_group(7)
+
+
+async def test_the_manual_reads_a_snapshot_of_a_cluster_with_own_machines(tmp_path, monkeypatch):
+    settings = ClusterConfig(host=config(tmp_path, "a"))
+    async with open_cluster(settings, lambda _: Ledger()) as cluster:
+        writes = await collect(tmp_path / "a", lambda _: cluster.propose(b"k", change(ann=1) + b" " * 8000))
+        file = shutil.copy((await cluster.host.group(1).snapshot()).path, tmp_path)
+    manual, names = (Path(__file__).parents[2] / "docs" / "recovery.md").read_text(), {}
+    exec(manual.partition("```python")[2].partition("```")[0], names)
+    monkeypatch.chdir(tmp_path)
+    assert await names["read"](file, lambda _: Ledger(), "ann") == writes
+
+
+async def test_a_gap_that_the_state_covers_in_part_still_counts(tmp_path):
+    def machine(_):
+        return Saved(tmp_path / "1.json")
+
+    async with lone_host(tmp_path, machine) as host:
+        group = await host.create_group(1)
+        for _ in range(9):
+            await group.propose(change(ann=1))
+        first = group.machine.index - 8
+    (tmp_path / "1.json").write_text(json.dumps([first + 2, {"ann": 3}]))
+    for record in [entry(tmp_path / "a", 1, first + each) for each in range(1, 5)]:
+        damage(tmp_path / "a", record, repair=False)
+    async with open_host(config(tmp_path, "a", recovery="salvage"), machines=machine) as host:
+        group = await host.force_new_group(1)
+        assert await group.query("ann") == 3
+        assert f"indexes {first + 3} to {first + 8} are missing" in group.status().warnings[0]

@@ -108,6 +108,15 @@ def test_a_forced_right_group_waits_for_the_left_one() -> None:
     assert data_of(again) == [b"left"]
 
 
+def test_a_forced_right_group_does_not_thaw_while_the_left_one_is_being_forced() -> None:
+    host, left, right, _ = frozen_pair()
+    new = force(host, right)
+    host.scheduler.drop_group(left, GroupFailed("it is being forced"))
+    host.registry.keep(left)
+    go_on(host)
+    assert new.status().frozen == LEFT
+
+
 def test_a_forced_right_group_goes_on_where_the_left_one_is_not() -> None:
     host, left, right, _ = frozen_pair()
     with pytest.raises(MembershipRejected, match="needs this replica"):

@@ -125,8 +125,9 @@ def check_kept(store: Store, states: list[Model], written: set[tuple[int, int, b
         if not log.damage:
             assert found[group] == states[-1][group]
         else:
+            assert log.last_index() >= log.snapshot_point.index
             for index, term, payload in found[group].entries:
-                assert (index, term, payload) in written or is_lost(log.runs(index, index, 1)[0])
+                assert (index, term, payload) in written or not payload
     # Even a group's name may be lost: nobody may make one here as if it had never been.
     assert store.groups()[UNKNOWN_GROUPS].damage
 

@@ -153,7 +153,7 @@ class Node:
                 nursery.start_soon(tell_of_removal, host)
                 nursery.start_soon(watch_outages, cluster.router, host.upper.engine.admission)
             if needs_table:
-                with trio.move_on_after(KNOWN_S if restarted else inf):
+                with trio.move_on_after(0 if rejoins else KNOWN_S if restarted else inf):
                     while cluster.reconciler.own is None or not cluster.router.table.complete:  # noqa: ASYNC110 - it comes with the log
                         await trio.sleep(POLL_S)
                 if peers:
@@ -163,6 +163,9 @@ class Node:
             self._starting, cluster.overseer.starting, cluster.router.starting = None, False, False
             yield cluster
             cluster.tailing.close()
+            if len(cluster.router.table.hosts) == 1:  # or a damaged log could take the only copy of the table
+                with trio.move_on_after(KNOWN_S):
+                    await cluster.reconciler.save_now()
             await host.stop_answering()
             nursery.cancel_scope.cancel()
 

@@ -90,7 +90,7 @@ class Provisioning:
         """Ranges that were asked for here and have no replica yet. No repair of the log has lost these."""
         self._deleting: dict[GroupId, KeyRange | None] = {}
         router.register(SEAL, partial(_seal, router))
-        self._host.upper.list_again = self.list_again
+        self._host.upper.attach_provisioning(self.list_again)
         self._host.answer(DELETED, self._wait_deleted)
 
     async def allocate(self, created: Sequence[GroupId], *, explicit: bool, is_peer: bool) -> None:

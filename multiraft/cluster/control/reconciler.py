@@ -15,6 +15,7 @@ may be done twice. If a host stops in between, or the leader changes, the next l
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence, Set
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
@@ -699,6 +700,12 @@ class Reconciler:
                     return
                 except MultiraftError as error:
                     log.info("could not save the routing table", reason=str(error))
+
+    async def save_now(self) -> None:
+        """Save the table if it has changed, and if that is possible."""
+        if self._changes() != self.saved:
+            with suppress(MultiraftError):
+                await self._host.group(DIRECTORY).snapshot()
 
     def _changes(self) -> int:
         directory = self._router.directory

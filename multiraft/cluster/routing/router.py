@@ -79,7 +79,7 @@ class Router(Routes):
         self.register(RELAY, self._relay)
         self._where_timeout = Backoff(WHERE_S, WHERE_S_MAX)
         host.upper.attach_router(self._keys_taken, self._replaced, self._vacant, self._dropped_keys)
-        host.upper.listed_keys, host.upper.other_keys = self._listed_keys, self._other_keys
+        host.upper.attach_table(self._listed_keys, self._other_keys)
         host.answer(WHERE, self._where)
 
     async def _keys_taken(self, group: GroupId) -> Mapping[GroupId, KeyRange]:

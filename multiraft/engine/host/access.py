@@ -64,6 +64,11 @@ class EngineAccess:
 
     def other_hosts(self) -> list[str]:
         """The members of all groups here, and hosts that have dialed this one: a log may have lost either."""
-        memberships = {id(each.membership): each.membership for each in self._scheduler.groups.values()}
-        listed = {each.members[id_].address for each in memberships.values() for id_ in each.present}
+        groups = {(id(each.membership), each.member_id): each for each in self._scheduler.groups.values()}
+        listed = {
+            each.members[id_].address
+            for each in groups.values()
+            for id_ in each.membership.present
+            if id_ != each.member_id
+        }
         return sorted({*listed, *self._scheduler.questions.linked()} - {self._calls.own.address})

@@ -35,7 +35,7 @@ from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMa
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine, WriteBatch
 from multiraft.messages import EntryKind, HardState, Run
 from multiraft.protocols import FIRST_ENTRY_PROTOCOL
-from multiraft.types import GroupId, Index, KeyRange, MemberId
+from multiraft.types import DIRECTORY, GroupId, Index, KeyRange, MemberId
 
 NO_SEQUENCE: Final = (1 << 40) - 1
 """No proposal has this number, so none takes that entry's result."""
@@ -280,8 +280,21 @@ class _Mending(_Forcing):
         file, replaced = newest_file(log, self._files), self._lost.replaced
         self._meta = self._group.meta
         if not log.meta:
-            former = {} if replaced is None else {replaced: -1}
+            # The groups that have split it off or merge it know it by its generation, and so does the table.
+            known = [
+                generation
+                for each, _ in self._ranges()
+                for id_, generation in _partners(each)
+                if id_ == self._id
+            ]
+            former = dict.fromkeys(known if replaced is None else [*known, replaced], -1)
             self._meta = GroupMeta(self._member, 0 if file is None else file.generation, former=former)
+        is_range = self._id != DIRECTORY and getattr(self._recovery.env.machines, "of_cluster", False)
+        if is_range and not (log.snapshot_point.data or file or self._lost.listed):
+            raise GroupFailed(
+                f"neither the log nor the routing table has the keys of group {self._id}. Its state is kept: "
+                "copy the data directory, and restore a backup on another host"
+            )
         around = Surroundings(self._lost.listed, self._first_inside, self._merged_end, self._may_replay)
         self._remains = remains_of(log, file, machine, self._forced, around)
         self._scheduler.splits.merges.check_forced(self._group, self._remains.standing.index)
@@ -386,6 +399,12 @@ class _Restoring:
             if group.failed is None:
                 group.stop(error)
             self._scheduler.pending_calls.fail(self._waiter, error)
+
+
+def _partners(group: Group) -> list[tuple[GroupId, int]]:
+    """The ids and generations of the groups that this one has lately split off or merged."""
+    halves, unions = group.membership.halves, group.membership.unions
+    return [(each.group, each.generation) for each in halves] + [(u.group, u.generation) for u in unions]
 
 
 def _as_ours(group_id: GroupId, error: BaseException | None) -> MultiraftError:

@@ -83,8 +83,11 @@ def remains_of(
         term = standing.file.snapshot.term
     else:
         term = max(1, since.term, log.term(min(max(stands, log.first_index() - 1), log.last_index())))
-    start = members = forced.after(members, members.version)
+    # The member may have a new id, and still has to delete the groups that were merged.
+    unions = tuple(attrs.evolve(each, members=(forced.member,)) for each in members.unions)
+    start = members = attrs.evolve(forced.after(members, members.version), unions=unions)
     point_term, runs, lost_at, lost_to = term, list[Run](), 0, 0
+    sure_to = stands  # empty entries behind it may be placeholders
     cuts: list[bytes] = []
     for run in _runs(log, stands):
         term, kept = max(term, run.term), None  # one from before the damage may have been replaced in it
@@ -98,9 +101,11 @@ def remains_of(
                     kept = [change.conf_change().encode()]
         elif is_lost(run) or (lost_at and run.origin and log.group != DIRECTORY):
             # The directory's commands check their own conditions, and later ones may have created ranges.
-            lost_at, lost_to = lost_at or run.first, run.last
+            lost_at, lost_to = lost_at or sure_to + 1, run.last
         else:
             kept = run.payloads
+        if run.origin or run.kind:
+            sure_to = run.last
         if kept is None:
             runs += lost_runs(run.first, run.last, term)
         else:

@@ -54,6 +54,8 @@ class Unions(Endings):
     def go_on(self, right: Group) -> None:
         """A group was found in the log. If it was noted that it has left, delete the rest of it."""
         merged = self.noted(right.id, right.meta)
+        if not right.log.meta:  # a damaged log has lost its removal, and who it was
+            merged = self.env.departed.merged.get(right.id)
         if merged is not None:
             self._end(_Ending(self, None, right, 0, merged))
 

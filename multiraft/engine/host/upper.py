@@ -105,6 +105,12 @@ class UpperLayers:
     ) -> None:
         self.keys_taken, self.replaced, self.vacant, self.dropped_keys = keys_taken, replaced, vacant, dropped
 
+    def attach_table(self, listed: ListedKeys, others: OtherKeys) -> None:
+        self.listed_keys, self.other_keys = listed, others
+
+    def attach_provisioning(self, list_again: Callable[[GroupId], Awaitable[None]]) -> None:
+        self.list_again = list_again
+
     def attach_cluster(
         self, stopped: StoppedElsewhere, missing: MissingFunctions, is_excused: IsExcused, rebuilds: Rebuilds
     ) -> None:
