@@ -218,7 +218,7 @@ async def test_state_without_its_log_is_refused(tmp_path: Path) -> None:
         await (await host.create_group(7)).propose(b"old")
     shutil.rmtree(folder / "wal")
     async with open_host(config(folder), machines) as host:
-        with pytest.raises(StateMachineFailed, match=r"group 7 is not on this host.*applied up to.*delete"):
+        with pytest.raises(StateMachineFailed, match=r"group 7 is not on this host.*applied up to.*keep it"):
             await host.create_group(7)
         kept.clear()
         await (await host.create_group(7)).propose(b"new")

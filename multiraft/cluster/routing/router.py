@@ -7,7 +7,7 @@ so, and has done nothing. So a wrong way costs time, and nothing is ever done tw
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, Final
@@ -119,11 +119,11 @@ class Router(Routes):
         row = self.table.groups.get(group)
         return self._expected.get(group) if row is None else row.key_range
 
-    def _other_keys(self, group: GroupId) -> Sequence[KeyRange]:
+    def _other_keys(self, groups: Container[GroupId]) -> Mapping[GroupId, Sequence[KeyRange]]:
         """See `UpperLayers.other_keys`."""
         listed = {row.id: row.key_range for row in self.table.groups.values()} or self._expected
-        others = (keys for id_, keys in listed.items() if group not in (id_, self.host.taken_into(id_)))
-        return [*self.table.allocation.vacant, *others]
+        others = (id_ for id_ in listed if (self.host.taken_into(id_) or id_) not in groups)
+        return {0: self.table.allocation.vacant, **{id_: [listed[id_]] for id_ in others}}
 
     async def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
         """Keys without a range. Dropping a group that had some would delete the ranges created there."""

@@ -916,7 +916,7 @@ class Host(RecoveryCalls):
         if self.upper.list_again is not None:
             await self.upper.list_again(group_id)
         replaced = None if self.replaced is None else self.replaced(group_id)
-        return Lost(listed, partial(self.upper.other_keys, group_id), replaced)
+        return Lost(listed, self.upper.other_keys, replaced)
 
     async def _merge_is_durable(self, group_id: GroupId) -> None:
         """Wait up to `leader_wait_s` for that. A stopped group makes no progress."""

@@ -12,8 +12,9 @@ then its machine is restored.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -29,6 +30,7 @@ from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.host.registry import Registry, check_is_new
 from multiraft.engine.host.remains import Remains, Surroundings, newest_file, remains_of
+from multiraft.engine.host.upper import OtherKeys
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.engine.snapshots.standing import Standing, standing_of
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
@@ -47,8 +49,8 @@ class Lost:
 
     listed: KeyRange | None
     """Its keys by the routing table."""
-    taken: Callable[[], Iterable[KeyRange]]
-    """Keys that are vacant, or those of other ranges."""
+    taken: OtherKeys
+    """See `UpperLayers.other_keys`."""
     replaced: int | None
     """See `Host.replaced`."""
 
@@ -62,6 +64,8 @@ class Recovery:
         self.groups = scheduler.groups
         self.registry = registry
         self.access = scheduler.machine_access
+        self.forcing: dict[GroupId, Group] = {}
+        """Groups as they were, while they are absent."""
 
     def force(
         self, group: Group, member: MemberId, generation: int, waiter: Waiter, lost: Lost | None = None
@@ -80,6 +84,7 @@ class Recovery:
         stopped = GroupFailed(f"group {group_id} was stopped here by force_new_group")
         self.scheduler.drop_group(group, stopped)
         self.registry.reserve({group_id: (generation, group.generation, *group.meta.former)}, waiter)
+        self.forcing[group_id] = group
         if lost is None:
             _Forcing(self, group, member, generation, waiter).begin()
         else:
@@ -249,6 +254,7 @@ class _Forcing:
             self._recovery.access.close(self._id, self._group.machine)
         registry = self._recovery.registry
         registry.release(self._id)
+        del self._recovery.forcing[self._id]
         group = registry.bring_back(log, machine, standing)
         self._opened(group)
         self._scheduler.pending_calls.resolve(self._waiter, group)
@@ -258,7 +264,7 @@ class _Forcing:
 
     def _failed(self, error: MultiraftError) -> None:
         """Nothing was written: the group comes back as it was, stopped."""
-        self._recovery.groups[self._id] = self._group
+        self._recovery.groups[self._id] = self._recovery.forcing.pop(self._id)
         self._scheduler.stopped(self._group)
         self._recovery.registry.give_up([self._id], self._waiter, error)
 
@@ -289,23 +295,50 @@ class _Mending(_Forcing):
             ]
             former = dict.fromkeys(known if replaced is None else [*known, replaced], -1)
             self._meta = GroupMeta(self._member, 0 if file is None else file.generation, former=former)
-        is_range = self._id != DIRECTORY and getattr(self._recovery.env.machines, "of_cluster", False)
-        if is_range and not (log.snapshot_point.data or file or self._lost.listed):
-            raise GroupFailed(
-                f"neither the log nor the routing table has the keys of group {self._id}. Its state is kept: "
-                "copy the data directory, and restore a backup on another host"
-            )
-        around = Surroundings(self._lost.listed, self._first_inside, self._merged_end, self._may_replay)
+        keys = self._lost.listed
+        if self._is_range(self._group) and not (log.snapshot_point.data or file or keys):
+            keys = self._only_gap()
+        around = Surroundings(keys, self._first_inside, self._merged_end, self._may_replay)
         self._remains = remains_of(log, file, machine, self._forced, around)
         self._scheduler.splits.merges.check_forced(self._group, self._remains.standing.index)
         return self._remains.standing
 
+    def _is_range(self, group: Group) -> bool:
+        """Groups that are in no cluster may share keys, and say nothing about each other."""
+        is_cluster = getattr(self._recovery.env.machines, "of_cluster", False)
+        return is_cluster and group.id != DIRECTORY and group.removed is None
+
+    def _others(self) -> Iterator[Group]:
+        """The other ranges here, also those that are absent while they are forced."""
+        groups = chain(self._recovery.groups.values(), self._recovery.forcing.values())
+        return (each for each in groups if each.id != self._id and self._is_range(each))
+
     def _ranges(self) -> Iterator[tuple[Group, KeyRange]]:
-        """The other ranges here. Groups that are in no cluster may share keys, and say nothing."""
-        if getattr(self._recovery.env.machines, "of_cluster", False):
-            for each in self._recovery.groups.values():
-                if each.removed is None and (keys := each.membership.key_range) is not None:
-                    yield each, keys
+        return ((each, keys) for each in self._others() if (keys := each.membership.key_range) is not None)
+
+    def _taken(self) -> list[KeyRange] | None:
+        """All keys that are not this group's. None: another range has lost its keys too."""
+        here = {each.id: keys for each, keys in self._ranges()}
+        listed = self._lost.taken({self._id, *here})
+        if any(each.id not in here and each.id not in listed for each in self._others()):
+            return None
+        return [*here.values(), *chain.from_iterable(listed.values())]
+
+    def _only_gap(self) -> KeyRange:
+        """The keys of a range that was split off, and lost its log before the table had it."""
+        gaps: list[KeyRange] = []
+        reached: bytes | None = b""
+        for keys in sorted(self._taken() or [KeyRange()], key=lambda each: each.start):
+            if reached is not None:
+                gaps += [KeyRange(reached, keys.start)] if reached < keys.start else []
+                reached = None if keys.end is None else max(reached, keys.end)
+        gaps += [] if reached is None else [KeyRange(reached, None)]
+        if len(gaps) != 1:
+            raise GroupFailed(
+                f"neither the log nor the routing table has the keys of group {self._id}. Its state is kept: "
+                "copy the data directory, and restore a backup on another host"
+            )
+        return gaps[0]
 
     def _first_inside(self, own: KeyRange) -> bytes | None:
         inside = ((each, keys.start) for each, keys in self._ranges() if own.start < keys.start in own)
@@ -314,16 +347,16 @@ class _Mending(_Forcing):
     def _merged_end(self, end: bytes) -> bytes | None:
         """The keys that follow are the group's if it has merged another one, and nothing else has them."""
         has_merged = any(each.into == self._id for each in self._scheduler.merged.values())
-        if not (has_merged and self._lost.listed):
+        if not (has_merged and self._lost.listed) or (taken := self._taken()) is None:
             return end
-        taken = (*self._lost.taken(), *(keys for _, keys in self._ranges()))
         return min(
             (max(end, each.start) for each in taken if each.end is None or each.end > end), default=None
         )
 
     def _may_replay(self, split: Split) -> bool:
         registry = self._recovery.registry
-        return split.group not in self._recovery.groups or registry.has(split.group, split.generation)
+        is_here = split.group in self._recovery.groups or split.group in self._recovery.forcing
+        return not is_here or registry.has(split.group, split.generation)
 
     def _write(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
         """The state first: the new log has no entries from which a power cut could rebuild it."""

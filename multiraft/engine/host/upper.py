@@ -5,7 +5,7 @@ A host opens before them and imports none of them. Each attaches itself here whe
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import attrs
@@ -24,7 +24,7 @@ KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
 Replaced = Callable[[GroupId], int | None]
 Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
 ListedKeys = Callable[[GroupId], KeyRange | None]
-OtherKeys = Callable[[GroupId], Sequence[KeyRange]]
+OtherKeys = Callable[[Container[GroupId]], Mapping[GroupId, Sequence[KeyRange]]]
 StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
 MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
 IsExcused = Callable[[GroupId], bool]
@@ -61,8 +61,8 @@ class UpperLayers:
     """Keys that a forced group must not have."""
     listed_keys: ListedKeys = lambda _group: None
     """A range's keys by the routing table."""
-    other_keys: OtherKeys = lambda _group: ()
-    """The keys that are vacant by that table, or belong to another range that this one has not merged."""
+    other_keys: OtherKeys = lambda _groups: {}
+    """That table's keys by group, without these groups and those merged into them. Group 0: vacant keys."""
     list_again: Callable[[GroupId], Awaitable[None]] | None = None
     """Called before a group with a damaged log is forced: the routing table may have lost it."""
     why_not_bootstrap: Callable[[], Awaitable[str | None]] | None = None
