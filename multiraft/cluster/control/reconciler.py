@@ -15,6 +15,7 @@ may be done twice. If a host stops in between, or the leader changes, the next l
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence, Set
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
@@ -93,7 +94,9 @@ SAVE_S: Final = 1.0
 """The table is saved once it has not changed for so long."""
 SAVE_S_MAX: Final = 10.0
 """Or once that was so long ago: while hundreds of groups move it changes all the time."""
-OUTDATED: Final = "the local replica predates a force-new on another host: `multiraft remove` it"
+OUTDATED: Final = (
+    "the local replica predates a force-new on another host: back it up, then `multiraft remove` it"
+)
 """Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
 
 log = get_logger("multiraft.cluster")
@@ -697,6 +700,12 @@ class Reconciler:
                     return
                 except MultiraftError as error:
                     log.info("could not save the routing table", reason=str(error))
+
+    async def save_now(self) -> None:
+        """Save the table if it has changed, and if that is possible."""
+        if self._changes() != self.saved:
+            with suppress(MultiraftError):
+                await self._host.group(DIRECTORY).snapshot()
 
     def _changes(self) -> int:
         directory = self._router.directory

@@ -54,6 +54,8 @@ class Unions(Endings):
     def go_on(self, right: Group) -> None:
         """A group was found in the log. If it was noted that it has left, delete the rest of it."""
         merged = self.noted(right.id, right.meta)
+        if not right.log.meta:  # a damaged log has lost its removal, and who it was
+            merged = self.env.departed.merged.get(right.id)
         if merged is not None:
             self._end(_Ending(self, None, right, 0, merged))
 
@@ -72,6 +74,9 @@ class Unions(Endings):
 
     def under_way(self, group_id: GroupId) -> bool:
         return group_id in self._ending
+
+    def is_changing(self, group_id: GroupId) -> bool:
+        return self.registry.is_changing(group_id)
 
     def is_taking_in(self, group_id: GroupId) -> bool:
         """Whether a group that ended in this one is not deleted yet."""
