@@ -55,6 +55,7 @@ class Paper:
             silent_s=lambda _: 0,
             taken_into=lambda _: None,
             never_had=lambda *_: True,
+            upper=SimpleNamespace(attach_provisioning=lambda _: None),
         )
         self.group.meta, self.group.generation = GroupMeta(1, 77), 77
         self.group.change_membership = lambda **change: self._note(change)

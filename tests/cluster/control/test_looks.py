@@ -55,6 +55,7 @@ def first_host(zones: str) -> Any:
         keys_being_deleted=dict,
         deletion_failure=lambda _: None,
         stopped_at=lambda _: None,
+        upper=SimpleNamespace(attach_provisioning=lambda _: None),
     )
     directory = Directory()
     directory.table = table
