@@ -98,6 +98,8 @@ class Hello(TypedDict, total=False):
     proposal_bytes: int
     withdraws: bool
     peeks: bool
+    working: bool
+    occupied: list[tuple[bytes, bytes | None]] | None
 
 
 class Hint(Record):

@@ -5,7 +5,7 @@ A host opens before them and imports none of them. Each attaches itself here whe
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import attrs
@@ -23,6 +23,8 @@ WhyClosed = Callable[[], str | None]
 KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
 Replaced = Callable[[GroupId], int | None]
 Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
+ListedKeys = Callable[[GroupId], KeyRange | None]
+OtherKeys = Callable[[Container[GroupId]], Mapping[GroupId, Sequence[KeyRange]]]
 StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
 MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
 IsExcused = Callable[[GroupId], bool]
@@ -57,6 +59,12 @@ class UpperLayers:
     """Keys that a restored group must not have."""
     dropped_keys: Vacant | None = None
     """Keys that a forced group must not have."""
+    listed_keys: ListedKeys = lambda _group: None
+    """A range's keys by the routing table."""
+    other_keys: OtherKeys = lambda _groups: {}
+    """That table's keys by group, without these groups and those merged into them. Group 0: vacant keys."""
+    list_again: Callable[[GroupId], Awaitable[None]] | None = None
+    """Called before a group with a damaged log is forced: the routing table may have lost it."""
     why_not_bootstrap: Callable[[], Awaitable[str | None]] | None = None
     """Asked by `found_groups` once all peers have agreed."""
     label: Label = attrs.Factory(Label)
@@ -96,6 +104,12 @@ class UpperLayers:
         self, keys_taken: KeysTaken, replaced: Replaced, vacant: Vacant, dropped: Vacant
     ) -> None:
         self.keys_taken, self.replaced, self.vacant, self.dropped_keys = keys_taken, replaced, vacant, dropped
+
+    def attach_table(self, listed: ListedKeys, others: OtherKeys) -> None:
+        self.listed_keys, self.other_keys = listed, others
+
+    def attach_provisioning(self, list_again: Callable[[GroupId], Awaitable[None]]) -> None:
+        self.list_again = list_again
 
     def attach_cluster(
         self, stopped: StoppedElsewhere, missing: MissingFunctions, is_excused: IsExcused, rebuilds: Rebuilds

@@ -152,7 +152,7 @@ class Scheduler(HostState):
         splits = self.splits = Splits(self, log, questions, environment.departed)
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
-        upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
+        upgraded = self.upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
         snapshots = Snapshots(self, files, committed, access, log, splits, store, questions, upgraded)
         self._snapshots = snapshots
         self.shrinker = LogShrinker(self, store, snapshots)
@@ -166,7 +166,7 @@ class Scheduler(HostState):
         applied = self._applied = Applied(self, attachments, steps, removals, results, snapshots)
         self._applier = Applier(self, committed, access, changes, applied, splits)
         self.slowness = Slowness(
-            self, questions, balance, self._applier, environment.syncs, environment.cpu_clock
+            self, questions, balance, self._applier, self.stalls, environment.syncs, environment.cpu_clock
         )
         fast_path = FastPath(self, sender, log, committed, bindings, attachments, steps)
         requests = self._requests = Requests(
