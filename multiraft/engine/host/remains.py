@@ -106,8 +106,8 @@ def remains_of(
             kept = run.payloads
         if run.origin or run.kind:
             sure_to = run.last
-        if kept is None:
-            runs += lost_runs(run.first, run.last, term)
+        if kept is None:  # not marked as lost, or the next repair would drop all that follows
+            runs.append(Run.of([b""] * (run.last - run.first + 1), first=run.first, term=term))
         else:
             runs.append(
                 Run.of(kept, run.kind, first=run.first, term=term, origin=run.origin, sequence=run.sequence)
