@@ -79,10 +79,10 @@ class EngineAccess:
 
     def other_hosts(self) -> list[str]:
         """The members of all groups here, and hosts that have dialed this one: a log may have lost either."""
-        groups = {(id(each.membership), each.member_id): each for each in self._scheduler.groups.values()}
         listed = {
             each.members[id_].address
-            for each in groups.values()
+            for each in self._scheduler.groups.values()
+            if len(each.membership.members) > 1
             for id_ in each.membership.present
             if id_ != each.member_id
         }

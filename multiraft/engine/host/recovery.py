@@ -289,9 +289,10 @@ class _Mending(_Forcing):
             # The groups that have split it off or merge it know it by its generation, and so does the table.
             known = [
                 generation
-                for each, _ in self._ranges()
+                for each in self._here()
+                if each.membership.halves or each.membership.unions
                 for id_, generation in _partners(each)
-                if id_ == self._id
+                if id_ == self._id and self._is_range(each)
             ]
             former = dict.fromkeys(known if replaced is None else [*known, replaced], -1)
             self._meta = GroupMeta(self._member, 0 if file is None else file.generation, former=former)
@@ -308,19 +309,16 @@ class _Mending(_Forcing):
         is_cluster = getattr(self._recovery.env.machines, "of_cluster", False)
         return is_cluster and group.id != DIRECTORY and group.removed is None
 
-    def _others(self) -> Iterator[Group]:
-        """The other ranges here, also those that are absent while they are forced."""
-        groups = chain(self._recovery.groups.values(), self._recovery.forcing.values())
-        return (each for each in groups if each.id != self._id and self._is_range(each))
-
-    def _ranges(self) -> Iterator[tuple[Group, KeyRange]]:
-        return ((each, keys) for each in self._others() if (keys := each.membership.key_range) is not None)
+    def _here(self) -> Iterator[Group]:
+        """Also those that are absent while they are forced. Each of thousands may go through all."""
+        return chain(self._recovery.groups.values(), self._recovery.forcing.values())
 
     def _taken(self) -> list[KeyRange] | None:
         """All keys that are not this group's. None: another range has lost its keys too."""
-        here = {each.id: keys for each, keys in self._ranges()}
+        others = [each for each in self._here() if each.id != self._id and self._is_range(each)]
+        here = {each.id: keys for each in others if (keys := each.membership.key_range) is not None}
         listed = self._lost.taken({self._id, *here})
-        if any(each.id not in here and each.id not in listed for each in self._others()):
+        if any(each.id not in here and each.id not in listed for each in others):
             return None
         return [*here.values(), *chain.from_iterable(listed.values())]
 
@@ -341,8 +339,15 @@ class _Mending(_Forcing):
         return gaps[0]
 
     def _first_inside(self, own: KeyRange) -> bytes | None:
-        inside = ((each, keys.start) for each, keys in self._ranges() if own.start < keys.start in own)
-        return min((start for each, start in inside if not freezes_of(each)), default=None)
+        start, end = own.start, own.end
+        inside = (
+            keys.start
+            for each in self._here()
+            if (keys := each.membership.key_range) is not None
+            if start < keys.start and (end is None or keys.start < end)
+            if each.id != self._id and self._is_range(each) and not freezes_of(each)
+        )
+        return min(inside, default=None)
 
     def _merged_end(self, end: bytes) -> bytes | None:
         """The keys that follow are the group's if it has merged another one, and nothing else has them."""
