@@ -143,6 +143,6 @@ def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
     """Why a group is stopped here whose member is not what it was."""
     return MemberForgotten(
         f"member {member} of group {group} has lost its Raft state ({proof}): its data directory was wiped "
-        "or is an old copy. Mount the original directory. If it is lost, remove the member from the group, "
-        "remove the group from this host, and join again"
+        "or is an old copy. Mount the original directory. If it is lost and other hosts run the group, "
+        "remove the member from the group, remove the group from this host, and join again"
     )
