@@ -74,7 +74,7 @@ async def list_groups(call: Call) -> object:
 
 
 async def get_group(call: Call) -> object:
-    return group_status(call.group)
+    return group_status(call.host, call.group)
 
 
 async def list_members(call: Call) -> object:
@@ -88,7 +88,7 @@ async def create_group(call: Call) -> object:
     values = call.values
     members = values["members"]
     listed = None if members is None else [new_member(each) for each in members]
-    return group_status(await call.host.create_group(values["id"], listed, **_limits(values)))
+    return group_status(call.host, await call.host.create_group(values["id"], listed, **_limits(values)))
 
 
 async def create_groups(call: Call) -> object:
@@ -102,7 +102,7 @@ async def create_groups(call: Call) -> object:
 
 async def join_group(call: Call) -> object:
     role = Role(call.values["role"])
-    return group_status(await call.host.join_group(call.group_id, call.values["via"], role=role))
+    return group_status(call.host, await call.host.join_group(call.group_id, call.values["via"], role=role))
 
 
 async def remove_group(call: Call) -> object:
@@ -118,11 +118,11 @@ async def restore_group(call: Call) -> object:
     if found and (owner := own.other_layer(found, is_backup=True) or own.other_application(found)):
         raise SnapshotInvalid(f"{values['snapshot']} is in a backup of {owner}")
     group = await call.host.restore_group(call.group_id, snapshot=values["snapshot"], **_limits(values))
-    return group_status(group)
+    return group_status(call.host, group)
 
 
 async def force_new_group(call: Call) -> object:
-    return group_status(await call.host.force_new_group(call.group_id))
+    return group_status(call.host, await call.host.force_new_group(call.group_id))
 
 
 async def split_group(call: Call) -> object:
@@ -130,7 +130,7 @@ async def split_group(call: Call) -> object:
     at = None if values["at"] is None else key_of(values["at"], "at")
     # The machines of a cluster are promised the key as their request.
     request = _bytes_of(values["request"], "request") or at or b""
-    return group_status(await call.group.split(request, values["id"], values["expected"], at=at))
+    return group_status(call.host, await call.group.split(request, values["id"], values["expected"], at=at))
 
 
 def key_of(text: str, where: str) -> bytes:
@@ -148,7 +148,7 @@ def _bytes_of(text: str, where: str) -> bytes:
 
 async def merge_group(call: Call) -> object:
     await call.group.merge(call.values["right"], call.values["expected"])
-    return group_status(call.group)
+    return group_status(call.host, call.group)
 
 
 def _limits(values: Mapping[str, Any]) -> dict[str, int]:
@@ -215,12 +215,12 @@ def _changed(group: Group, added: list[Member] | None = None) -> object:
 
 async def transfer_leadership(call: Call) -> object:
     await call.group.transfer_leadership(call.values["to"])
-    return _led(call.group)
+    return _led(call.host, call.group)
 
 
 async def step_down(call: Call) -> object:
     await call.group.step_down()
-    return _led(call.group)
+    return _led(call.host, call.group)
 
 
 async def take_snapshot(call: Call) -> object:
@@ -235,6 +235,6 @@ async def compact(call: Call) -> object:
     return {"bytes_before": before, "bytes_after": call.host.statistics().store.get("sst_bytes", 0)}
 
 
-def _led(group: Group) -> object:
-    status = group_status(group)
+def _led(host: Host, group: Group) -> object:
+    status = group_status(host, group)
     return {"leader": status["leader"], "term": status["term"]}

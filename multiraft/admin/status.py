@@ -91,6 +91,8 @@ _HEAD: Final = (
     KEYS,
 )
 _STATE: Final = (
+    Field("frozen", Flag(), "Whether it waits to be merged into another group."),
+    Field("damaged", Flag(), "Whether a repair of the log has stopped it here."),
     Field("at_rest", Flag(), "Whether the group is idle (quiesced)."),
     Field("failed", Maybe(Text(1 << 16, empty=True)), "Why the local replica stopped, or null."),
 )
@@ -126,8 +128,7 @@ GROUP: Final = Record(
         Field("staging", Table(STAGING), "Progress of staging members by id. Empty on followers."),
         *_STATE,
         Field("generation", COUNT, "0, or a random number since the group was recovered by force."),
-        Field("frozen", Flag(), "Whether it waits to be merged into another group."),
-        Field("damaged", Flag(), "Whether a repair of the log has stopped it here."),
+        Field("damaged_at", Many(Address(), 1000), "Other hosts of its cluster where it is `damaged`."),
         Field("warnings", Many(Text(1 << 16), 1000), "Warnings for the operator, newest last."),
     ),
 )
@@ -209,10 +210,17 @@ def group_row(group: Group) -> dict[str, object]:
     """One of many: its members are only counted."""
     status = group.status()
     present = sum(member.role is not Role.REMOVED for member in status.members.values())
-    return {**_head(group, status), "members": present, "at_rest": status.at_rest, "failed": status.failed}
+    return {**_head(group, status), "members": present, **_state(group, status)}
 
 
-def group_status(group: Group) -> dict[str, object]:
+def _state(group: Group, status: GroupStatus) -> dict[str, object]:
+    is_damaged = bool(group.log.damage)
+    is_readable = group.failed is None or is_damaged  # its log may be what has stopped it
+    frozen = bool(freezes_of(group) if is_readable else group.membership.frozen)
+    return {"frozen": frozen, "damaged": is_damaged, "at_rest": status.at_rest, "failed": status.failed}
+
+
+def group_status(host: Host, group: Group) -> dict[str, object]:
     """All that the host knows of a group."""
     status = group.status()
     return {
@@ -223,11 +231,9 @@ def group_status(group: Group) -> dict[str, object]:
         "progress": plain(status.progress),
         "staging": plain(status.staging),
         "generation": status.generation,
-        "frozen": bool(freezes_of(group)),
-        "damaged": bool(group.log.damage),
+        "damaged_at": list(host.upper.damaged_at(group.id)),
         "warnings": list(status.warnings),
-        "at_rest": status.at_rest,
-        "failed": status.failed,
+        **_state(group, status),
     }
 
 

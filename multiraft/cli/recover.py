@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
@@ -13,7 +11,7 @@ import click
 
 from multiraft.cli.admin import Api, HostRefused, NoCluster, asks_host, group_argument, timeout_option
 from multiraft.cli.exits import DONE, CommandGroup
-from multiraft.cli.host import AT_ONCE, for_each
+from multiraft.cli.host import for_each
 from multiraft.cli.status import key_range, print_group
 from multiraft.types import DIRECTORY
 
@@ -94,8 +92,8 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
                 click.echo(f"group {group_id} {keys}".rstrip() + f": {missing[group_id]}")
         return "recovered"
 
-    ids = [row["id"] for row in api.groups()]
-    stages = _stages(api, ids, is_alone=running <= {own})
+    rows = api.groups()
+    ids, stages = [row["id"] for row in rows], _stages(api, rows, is_alone=running <= {own})
     nothing = "no group has lost its quorum"
     return for_each(ids, force, as_json, nothing=nothing, more={"missing": missing}, stages=stages)
 
@@ -111,7 +109,7 @@ def _group(api: Api, group_id: int) -> dict[str, Any] | None:
 
 
 def _has_lost_quorum(group: dict[str, Any], running: set[str], own: str) -> bool:
-    able = running - {own} if group.get("damaged") else running
+    able = running - {*group.get("damaged_at", ()), *([own] if group.get("damaged") else [])}
     voters = [member["address"] in able for member in group["members"] if member["role"] == "voter"]
     return group["leader"] is None and 2 * sum(voters) <= len(voters)
 
@@ -132,10 +130,8 @@ def force_order(groups: Sequence[dict[str, Any]]) -> list[list[int]]:
     return [[each["id"] for each in same] for _, same in groupby(sorted(groups, key=stage), stage)]
 
 
-def _stages(api: Api, ids: list[int], *, is_alone: bool) -> Iterator[list[int]]:
-    with ThreadPoolExecutor(AT_ONCE) as pool:
-        groups = [*filter(None, pool.map(partial(_group, api), ids))]
-    yield from force_order(groups)
+def _stages(api: Api, rows: list[dict[str, Any]], *, is_alone: bool) -> Iterator[list[int]]:
+    yield from force_order(rows)
     if is_alone:  # ranges of which a damaged log has lost everything
         with suppress(NoCluster):
             found, here = api.get("cluster", "groups", "hosts"), {row["id"] for row in api.groups()}

@@ -96,6 +96,7 @@ class Cluster(Joining):
         host.upper.attach_cluster(
             bulletin.stopped_elsewhere, bulletin.missing_functions, rebuilding.is_excused, rebuilding.rebuilds
         )
+        host.upper.attach_bulletin(bulletin.damaged_at)
 
     # --- what programs call -----------------------------------------------------------------------
 

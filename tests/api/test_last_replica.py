@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from multiraft import GroupFailed, GroupNotFound, NoSuchRange, open_host
+from multiraft import GroupFailed, GroupNotFound, NoSuchRange, Role, open_host
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.ranges import open_database
 from multiraft.sqlite import Tenant, Tenants
@@ -333,3 +333,57 @@ async def test_a_gap_that_the_state_covers_in_part_still_counts(tmp_path):
         group = await host.force_new_group(1)
         assert await group.query("ann") == 3
         assert f"indexes {first + 3} to {first + 8} are missing" in group.status().warnings[0]
+
+
+async def test_a_second_repair_keeps_the_writes_since_the_first(tmp_path):
+    async with lone_host(tmp_path, lambda _: Ledger()) as host:
+        group = await host.create_group(1)
+        for _ in range(3):
+            await group.propose(change(ann=1))
+        lost = group.status().applied - 1
+    for balance in (1, 2):
+        damage(tmp_path / "a", entry(tmp_path / "a", 1, lost))
+        async with lone_host(tmp_path, lambda _: Ledger()) as host:
+            group = await host.force_new_group(1)
+            assert await group.query("ann") == balance
+            for _ in range(3):
+                await group.propose(change(ann=1))
+            lost = group.status().applied - 1
+
+
+async def test_damaged_replicas_on_running_hosts_count_as_lost(tmp_path, capsys):
+    """Two hosts of three are damaged, and the third is forced."""
+    hosts, clusters = {}, {}
+
+    async def run(name, stop, task_status):
+        more = {"listen": hosts[name].address} if name in hosts else {}
+        join = [] if name == "a" else [hosts["a"].address]
+        settings = ClusterConfig(host=config(tmp_path, name, **more), join=join)
+        async with open_cluster(settings, lambda _: Ledger()) as cluster:
+            hosts[name], clusters[name] = cluster.host, cluster
+            task_status.started()
+            await stop.wait()
+
+    @asynccontextmanager
+    async def running(names):
+        async with trio.open_nursery() as nursery:
+            stop = trio.Event()
+            for name in names:
+                await nursery.start(run, name, stop)
+            yield hosts["a"]
+            stop.set()
+
+    def voters(group):
+        return sum(each.role is Role.VOTER for each in group.members.values())
+
+    async with running("abc"):
+        await until(
+            lambda: [voters(each) for one in hosts.values() for each in one.groups.values()] == [3] * 6
+        )
+        await clusters["a"].propose(b"k", change(ann=1))
+    for name in "bc":
+        damage(tmp_path / name, records(tmp_path / name)[-1])
+    async with running("bca") as host:
+        await until(lambda: len(host.upper.damaged_at(1)) == 2)
+        assert (await force_all(host, capsys))["changed"] == [1, DIRECTORY]
+        assert await clusters["a"].query(b"k", "ann") == 1

@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.control.others import OtherHosts
-from multiraft.cluster.machine.standing import is_stopped
+from multiraft.cluster.machine.standing import is_damaged, is_stopped
 from multiraft.cluster.planning.notices import ALL_WELL, REASON_CHARS, Notice, Room, missing_functions
 from multiraft.cluster.routing.router import Router
 from multiraft.engine.groups.causes import stop_reason
@@ -69,6 +69,11 @@ class Bulletin:
             for group, reason in stopped.items()
         ]
 
+    def damaged_at(self, group: GroupId) -> list[str]:
+        """Other hosts that are known to have a replica with a damaged log."""
+        notices = self._others.notices().items()
+        return sorted(address for address, each in notices if each.only_damaged and group in each.stopped)
+
     def missing_functions(self) -> dict[str, tuple[str, ...]]:
         return missing_functions(self.notices())
 
@@ -91,4 +96,7 @@ class Bulletin:
         failed = [each for each in self._host.groups.values() if each.failed is not None]
         stopped = {each.id: stop_reason(each.failed, REASON_CHARS) for each in failed if is_stopped(each)}
         watched = {field: source() for field, source in self._sources.items()}
-        return Notice(room, stopped | self._unmade, frozenset(self._unfit), **watched)
+        damaged = {each.id for each in failed if is_damaged(each)}
+        stopped |= self._unmade
+        only_damaged = bool(stopped) and stopped.keys() <= damaged
+        return Notice(room, stopped, frozenset(self._unfit), only_damaged=only_damaged, **watched)

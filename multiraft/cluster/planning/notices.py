@@ -46,6 +46,8 @@ class Notice:
     """Groups whose replicas have stopped there more than once lately."""
     missing: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
     """Needed functions that it knows to be missing, by the address of the host that lacks them."""
+    only_damaged: bool = False
+    """Whether a repair of its log has stopped all of `stopped`. No restart brings those back."""
 
     def encoded(self) -> list[Any]:
         reasons = [*self.stopped.values()][:REASONS_MAX]

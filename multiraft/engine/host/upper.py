@@ -71,6 +71,8 @@ class UpperLayers:
     database_statistics: Callable[[], Mapping[str, Any]] = dict
     """Further fields of `HostStatistics`."""
     stopped_elsewhere: StoppedElsewhere = tuple
+    damaged_at: Callable[[GroupId], Sequence[str]] = lambda _group: ()
+    """Other hosts whose replica of the group was stopped by a repair of their log."""
     missing_functions: MissingFunctions = dict
     is_excused: IsExcused = frozenset[GroupId]().__contains__
     """Whether readiness does not wait for the local replica."""
@@ -116,6 +118,9 @@ class UpperLayers:
     ) -> None:
         self.stopped_elsewhere, self.missing_functions = stopped, missing
         self.is_excused, self.rebuilds = is_excused, rebuilds
+
+    def attach_bulletin(self, damaged_at: Callable[[GroupId], Sequence[str]]) -> None:
+        self.damaged_at = damaged_at
 
     def attach_database(self, statistics: Callable[[], Mapping[str, Any]]) -> None:
         self.database_statistics = statistics

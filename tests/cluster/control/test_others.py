@@ -49,7 +49,7 @@ async def test_a_notice_is_repeated_and_ends_when_withdrawn_or_no_longer_sent(ho
     assert a.sent == []
     await a.exchange(FULL)
     await a.exchange(FULL)
-    body = cbor2.dumps(["a", 8.0, [2, [], [], [], {}]])
+    body = cbor2.dumps(["a", 8.0, [2, [], [], [], {}, False]])
     assert sorted(a.sent) == [("b", "cluster-notice", body), ("c", "cluster-notice", body)]
     await a.exchange()
     assert b.view.notices() == {}
@@ -72,7 +72,7 @@ async def test_the_leader_relays_notices_to_its_learners(hosts, monkeypatch, aut
     del b.rows["c"]
     await b.exchange(FULL)
     await leader.exchange()
-    body = cbor2.dumps([8.0, {"b": cbor2.dumps([2, [], [], [], {}])}])
+    body = cbor2.dumps([8.0, {"b": cbor2.dumps([2, [], [], [], {}, False])}])
     assert sorted(leader.sent) == [("b", "cluster-notices", body), ("c", "cluster-notices", body)]
     assert (b.view.notices(), c.view.notices()) == ({}, {"b": FULL})
     await trio.sleep(MISSED * AGAIN_S)
