@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from math import inf
 from typing import Any, Final
 
-from multiraft.database_errors import AccessDenied
+from multiraft.database_errors import Abort, AccessDenied
 from multiraft.errors import (
     ClusterMismatch,
     ConfigError,
@@ -143,7 +143,9 @@ class Hosts:
                     copy.signal = signal
                 await signal
             if answered.error is not None:
-                raise answered.error
+                # A refusal speaks only of one copy. An `Abort` is in the receipt that all of them get.
+                is_outcome = len(copies) == 1 or first.message.is_read or isinstance(answered.error, Abort)
+                raise answered.error if is_outcome else uncertain(answered.error)
             return answered.result
         finally:
             for each, copy in copies.items():

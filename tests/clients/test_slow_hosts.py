@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from multiraft import ClusterMismatch, HostUnreachable, OutcomeUnknown, ProposalDropped
+from multiraft import Abort, ClusterMismatch, HostUnreachable, NoSuchRange, OutcomeUnknown, ProposalDropped
 from multiraft.cluster import Node, client, requests
 from multiraft.failover import SPARES_MAX, Failover
 from multiraft.remote import hosts
@@ -115,6 +115,22 @@ async def test_a_query_that_a_working_host_keeps_is_copied_to_another(fleet, mon
         assert seconds < trio.current_time() - began < seconds + 6
         with trio.fail_after(1):
             await cluster.query(b"k", 0)
+
+
+@pytest.mark.parametrize(("answer", "raised"), [(NoSuchRange, OutcomeUnknown), (Abort, Abort)])
+@simulated
+async def test_the_refusal_of_a_copy_leaves_the_first_proposal_in_doubt(fleet, monkeypatch, answer, raised):
+    def refuse(request):
+        if isinstance(request, requests.Propose):
+            raise answer("no")
+        return 0
+
+    async with journal(fleet, monkeypatch, False) as (cluster, network, leader):
+        (other,) = (each for each in fleet.hosts if each is not leader)
+        delay(network.service(leader), monkeypatch, lambda each: 500 * isinstance(each, requests.Propose))
+        delay(network.service(other), monkeypatch, refuse)
+        with pytest.raises(raised):
+            await cluster.propose(b"k", b"long", idempotency_key="once")
 
 
 @simulated
