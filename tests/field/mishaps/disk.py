@@ -14,6 +14,7 @@ from typing import Final
 import pytest
 
 from tests.field.lab import Host, Lab, Wrong, until
+from tests.field.manual import collect
 from tests.field.registry import mishap
 
 MIB: Final = 1 << 20
@@ -87,6 +88,7 @@ def _filled(lab: Lab, leave: int, settings: Mapping[str, object]) -> str:
 def _fill_and_empty(host: Host, leave: int, settings: Mapping[str, object]) -> str:
     host.start("--groups", 2, settings=settings)
     host.put("first", b"value")
+    collect([host], lambda: host.put("filling", bytes(VALUE)))
     other = host.data_dir / "other-program"
     _take_room(other, leave)
     written = _is_of_use(host, 0)

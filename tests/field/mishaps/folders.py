@@ -8,16 +8,18 @@ from pathlib import Path
 from typing import Final
 
 from tests.field.lab import Host, Lab, Wrong, until
+from tests.field.manual import SMALL_LOG, collect
 from tests.field.registry import mishap
 
-SMALL: Final = {"segment_bytes": 65536, "max_log_bytes": 1 << 20}
+SMALL: Final = {"segment_bytes": 65536, "max_log_bytes": 1 << 18}
 
 
 def _filled(lab: Lab, lives: int = 1) -> Host:
-    """A host with a key, and a log that has several segments; it does not run."""
+    """A host with a key, and a collected log that has several segments; it does not run."""
     (host,) = lab.hosts(1)
     for life in range(lives):
         host.start("--groups", 1, settings=SMALL)
+        collect([host])
         for number in range(4):
             host.put(f"filler{number}", b"x" * 40_000)
         host.put("key", b"%d" % life)
@@ -137,7 +139,7 @@ def log_lost_and_state_kept(lab: Lab) -> str:
     """Only one of two folders was on a lasting volume. Right: old values are not served as the newest."""
     host = _filled(lab)
     shutil.rmtree(host.data_dir / "wal")
-    return _refused(host, "the log is missing", "delete")[:200]
+    return _refused(host, "the log is missing", "state away")[:200]
 
 
 @mishap()
@@ -196,7 +198,9 @@ def identity_lost(lab: Lab) -> str:
     """`host.json` of one of three hosts was not copied. Right: refused, and let in once it is there."""
     hosts = lab.hosts(3)
     for host in hosts:
+        host.settings += SMALL_LOG
         host.start("--groups", 1, peers=hosts)
+    collect(hosts)
     hosts[0].put("key", b"1")
     hosts[1].put("key", b"2")
     hosts[2].put("key", b"3")

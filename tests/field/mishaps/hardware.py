@@ -2,35 +2,17 @@
 
 import os
 import shutil
-import subprocess
 import sys
 
-import pytest
-
-from tests.field.lab import Wrong, all_vote, until
+from tests.field.lab import Wrong, all_vote, until, wait_leader
+from tests.field.manual import SMALL_LOG, collect, reports
 from tests.field.registry import mishap
-
-HANGING_SYNC = r"""
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-#include <unistd.h>
-
-int fdatasync(int fd) {
-    char link[64], path[4096] = {0};
-    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, getenv("HANG_FILES")))
-        while (access("hang", F_OK) == 0) usleep(10000);
-    return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd);
-}
-"""
+from tests.field.syncs import held_syncs
 
 A_DAY_AHEAD = """
-import sys, time
+import os, sys, time
 real = time.time
-time.time = lambda: real() + 86400
+time.time = lambda: real() + 86400 * os.path.exists("ahead")
 from multiraft.cli.main import run
 sys.exit(run(sys.argv[1:]))
 """
@@ -65,20 +47,12 @@ def hung_state_store(lab):
 
 
 def _hang(lab, files, named):
-    if shutil.which("cc") is None:
-        pytest.skip("no C compiler")
-    library = lab.folder / "hang.so"
-    subprocess.run(
-        ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"], input=HANGING_SYNC.encode(), check=True
-    )
+    held = held_syncs(lab, files)
     hung, other, _ = hosts = lab.hosts(3)
+    settings = {"segment_bytes": 2 << 20, "max_log_bytes": 8 << 20}
     for host in hosts:
-        how = (
-            {"env": {"LD_PRELOAD": str(library), "HANG_FILES": files}, "cwd": lab.folder}
-            if host is hung
-            else {}
-        )
-        host.start("--groups", 1, peers=hosts, settings={"segment_bytes": 2 << 20}, **how)
+        host.start("--groups", 1, peers=hosts, settings=settings, **(held if host is hung else {}))
+    collect(hosts, lambda: other.put("filling", bytes(500_000)))
     for host in hosts:
         host.put("key", b"before")
     hung.lead(1)
@@ -119,6 +93,7 @@ def _damage_and_repair(lab, listed):
     first, _, damaged = hosts = lab.hosts(3)
     flags = ("--peers", ",".join(host.listen for host in hosts)) if listed else ("--join", first.listen)
     for host in hosts:
+        host.settings += SMALL_LOG
         host.start(*(flags if listed or host is not first else ()))
     values = {f"key{number}": os.urandom(10_000) for number in range(20)}
     for key, value in values.items():
@@ -133,10 +108,16 @@ def _damage_and_repair(lab, listed):
         )
 
     until(has_replicas, 90, "the third host gets no replicas")
+    collect(hosts)
     damaged.stop()
-    file = max(damaged.data_dir.glob("*/*.sst"), key=os.path.getsize)
+    file, at = next(
+        (file, at)
+        for file in sorted(damaged.data_dir.glob("*/*.sst"), reverse=True)
+        for value in values.values()
+        if (at := file.read_bytes().find(value[5000:5032])) >= 0
+    )
     data = bytearray(file.read_bytes())
-    data[len(data) // 2] ^= 1
+    data[at] ^= 1
     file.write_bytes(data)
     damaged.start(*flags)
 
@@ -150,9 +131,13 @@ def _damage_and_repair(lab, listed):
     if not damaged.child.status or file.name not in log or "other replicas" not in log or "Traceback" in log:
         raise Wrong(f"it exits with {damaged.child.status}: {damaged.child.said(3)}")
 
+    for group in first.look("groups")["groups"]:
+        wait_leader(hosts[:2], group["id"])
     damaged.data_dir.rename(lab.folder / "damaged")
     damaged.start("--join", first.listen)
     until(has_replicas, 90, "the replicas do not come back")
+    reports(first, "HEALTHY")
+    shutil.rmtree(lab.folder / "damaged")
     _wait_for(damaged, "/metrics", "multiraft_rocksdb_background_errors_total 0.0")
     first.kill()
     damaged.put("after", b"needs the repaired replica's vote")
@@ -163,15 +148,19 @@ def _damage_and_repair(lab, listed):
 def wrong_clock(lab):
     """One clock is a day ahead. Right: log, status and metrics name that host until its clock is fixed."""
     first, second, ahead = hosts = lab.hosts(3)
+    for host in hosts:
+        host.settings += SMALL_LOG
     first.start(peers=hosts)
     second.start(peers=hosts)
-    ahead.start(peers=hosts, program=[sys.executable, "-c", A_DAY_AHEAD])
+    ahead.start(peers=hosts, program=[sys.executable, "-c", A_DAY_AHEAD], cwd=lab.folder)
+    collect(hosts)
+    (lab.folder / "ahead").touch()
     for host in hosts:
         host.wait_ready()
         _wait_for(host, "/metrics", f'multiraft_clock_outlier_seconds{{host="{ahead.listen}"}} 86')
     _expect_status(lab, first, 3, f"the clock of {ahead.listen} is 24 h ahead")
     until(lambda: "clock disagrees" in ahead.log, 60, "the log does not mention the clock")
-    ahead.kill()
-    ahead.start(peers=hosts)
+    (lab.folder / "ahead").unlink()
     _wait_for(first, "/metrics", "multiraft_clock_outliers 0.0")
+    reports(first, "HEALTHY")
     return "every host named the outlier"

@@ -5,72 +5,28 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import shutil
+from contextlib import closing
 from pathlib import Path
 
-from multiraft.storage.segment import segment_name
+from rocksdict import Options, Rdict
+
 from multiraft.types import DIRECTORY
 from tests.cli.helpers import multiraft
-from tests.field.lab import Host, Lab, Wrong, all_vote, until
+from tests.field.lab import Host, Lab, Wrong, until, wait_leader
+from tests.field.manual import (
+    FORCE,
+    VALUES,
+    filled,
+    has_stopped,
+    misses,
+    rejoin,
+    replicated,
+    reports,
+    run,
+    serves,
+)
 from tests.field.registry import mishap
-
-MANUAL = (Path(__file__).parents[3] / "docs" / "recovery.md").read_text()
-VALUES = {"account/ann": b"7", "%F0idle": b"8"}
-FORCE = "recover force-new --all --yes"
-
-
-def run(command: str, host: Host | None = None, status: int = 0, **words: object) -> str:
-    """Run a command that the manual has, with `words` in place of its placeholders."""
-    if not re.search(rf"multiraft {re.escape(command)}(?! --yes)", MANUAL):
-        raise Wrong(f"the manual does not have `multiraft {command}`")
-    words["/var/lib/multiraft"] = words.get("data_dir")
-    arguments = [words.get(each, each) for each in shlex.split(command)]
-    result = multiraft(*arguments, *(["--host", host.http] if host else []))
-    if result.status != status:
-        raise Wrong(f"`multiraft {command}` gives {result}")
-    return result.out
-
-
-def filled(lab: Lab, count: int, *, peers: bool = False) -> list[Host]:
-    """Hosts of a store with two ranges. Each has deleted the first segment of its log."""
-    first, *others = hosts = lab.hosts(count)
-    for host in hosts:
-        host.settings += ["segment_bytes=64KiB", "max_log_bytes=256KiB"]
-    first.start("--groups", 2, peers=hosts if peers else None)
-    for host in others:
-        host.start("--groups", 2, peers=hosts) if peers else host.start("--join", first.listen)
-    for key, value in VALUES.items():
-        first.put(key, value)
-    if others:
-        replicated(hosts, [1, 2] if peers else [1, 2, DIRECTORY])
-
-    def is_collected() -> bool:
-        first.put("filling", bytes(30_000))
-        return not any((each.data_dir / "wal" / segment_name(1)).exists() for each in hosts)
-
-    until(is_collected, 60, "the first segment stays")
-    return hosts
-
-
-def replicated(hosts: list[Host], groups: list[int]) -> None:
-    def runs(host: Host, group: int) -> bool:
-        status, body = host.ask("GET", f"/admin/groups/{group}")
-        return status == 200 and not json.loads(body)["failed"]
-
-    until(
-        lambda: all(all_vote(hosts, group) and all(runs(each, group) for each in hosts) for group in groups),
-        90,
-        lambda: f"replicas are missing: {hosts[-1].child.said(5)}",
-    )
-
-
-def serves(host: Host, consistency: str = "linearizable") -> None:
-    until(
-        lambda: all(host.get(key, consistency) == value for key, value in VALUES.items()),
-        60,
-        lambda: f"writes are missing: {host.child.said(5)}",
-    )
 
 
 def last_entry(host: Host) -> tuple[Path, int]:
@@ -134,6 +90,7 @@ def one_of_three_with_a_damaged_log(lab: Lab) -> str:
     hosts[0].look("health")
     replicated(hosts, [1, 2, DIRECTORY])
     serves(hosts[0], "stale")
+    reports(hosts[0], "HEALTHY")
     hosts[0].wait_ready()
     if f"group={DIRECTORY}" not in "".join(re.findall("rebuilding a stopped.*", hosts[0].log)):
         raise Wrong("the directory group was not damaged")
@@ -163,10 +120,7 @@ def two_of_three_are_lost_for_good(lab: Lab) -> str:
         host.kill()
     run("group ID --json", survivor, ID=1)
 
-    def are_lost() -> bool:
-        return sum((each["silent_s"] or 0) > 10.5 for each in survivor.look("health")["hosts"]) == 2
-
-    until(are_lost, 60, "nobody is missed")
+    misses(survivor, 2)
     run(FORCE, survivor)
     serves(survivor)
     new = lab.hosts(2, "new")
@@ -175,5 +129,181 @@ def two_of_three_are_lost_for_good(lab: Lab) -> str:
     for host in lost:
         run("cluster remove ADDRESS", survivor, ADDRESS=host.listen)
     replicated([survivor, *new], [1, 2, DIRECTORY])
-    until(lambda: multiraft("status", "--host", survivor.http).status == 0, 60, "it stays degraded")
+    reports(survivor, "HEALTHY")
     return "the cluster was healthy again"
+
+
+@mishap()
+def manually_placed_groups_are_repaired(lab: Lab) -> str:
+    """A log is damaged, and later a host is wiped. Right: each joins again, and has all keys."""
+    first, wiped, damaged = hosts = filled(lab, 3, peers=True)
+    members = {group: damaged.look(f"groups/{group}")["member_id"] for group in (1, 2)}
+    damage_and_repair(damaged)
+    damaged.start("--groups", 2, peers=hosts)
+    for group, member in members.items():
+        has_stopped(damaged, group)
+        wait_leader([first, wiped], group)
+        rejoin(damaged, first, group, member)
+    replicated(hosts, [1, 2])
+    serves(damaged, "stale")
+    shutil.rmtree(damaged.data_dir / "wal" / "backup-1")
+
+    listed = multiraft("create", 7, "--member", f"1={damaged.listen}", "--host", damaged.http)
+    if not listed.status or "may have been on this host before its log was damaged" not in listed.error:
+        raise Wrong(f"a group is created with a member list: {listed}")
+    if (alone := multiraft("create", 7, "--host", damaged.http)).status:
+        raise Wrong(f"no group is created without a member list: {alone}")
+    run("join GROUP --via ADDRESS", first, GROUP=7, ADDRESS=damaged.listen)
+    replicated([damaged, first], [7])
+
+    members = {group: wiped.look(f"groups/{group}")["member_id"] for group in (1, 2)}
+    wiped.kill()
+    shutil.rmtree(wiped.data_dir)
+    wiped.start("--groups", 2, peers=hosts)
+    for group in members:
+        if "has lost its Raft state" not in (why := has_stopped(wiped, group)):
+            raise Wrong(why)
+    for group, member in members.items():
+        wait_leader([first, damaged], group)
+        rejoin(wiped, first, group, member)
+    replicated(hosts, [1, 2])
+    first.kill()
+    serves(wiped)
+    return "the two repaired hosts served all keys without the third"
+
+
+@mishap()
+def hosts_of_a_cluster_crash_and_are_lost(lab: Lab) -> str:
+    """A host crashes, starts without its volume, is wiped and at last replaced. Right: no key is lost."""
+    first, second, victim = hosts = filled(lab, 3)
+    groups = [1, 2, DIRECTORY]
+    first.lead(2)
+    victim.kill()
+    volume = victim.data_dir.rename(lab.folder / "volume")
+    victim.start("--groups", 2)
+    until(lambda: b"another data directory" in victim.ask("GET", "/ready")[1], 60, victim.child.said)
+    victim.kill()
+    shutil.rmtree(victim.data_dir)
+    volume.rename(victim.data_dir)
+    victim.start("--join", first.listen)
+    serves(victim, "stale")
+    reports(victim, "HEALTHY")
+
+    victim.kill()
+    shutil.rmtree(victim.data_dir)
+    victim.start("--join", first.listen)
+    replicated(hosts, groups)
+    serves(victim, "stale")
+
+    victim.kill()
+    (new,) = lab.hosts(1, "new")
+    new.start("--join", first.listen)
+    new.wait_ready()
+    said = multiraft(
+        "host", "replace", victim.listen, "--with", new.http, "--host", first.http, timeout_s=180
+    )
+    if said.status:
+        raise Wrong(f"the host is not replaced: {said}")
+    replicated([first, second, new], groups)
+    serves(new, "stale")
+    reports(first, "HEALTHY")
+    return "all keys stayed, and the cluster was healthy again"
+
+
+@mishap(release=True)
+def old_member_returns_after_forcing(lab: Lab) -> str:
+    """It still has the old groups. Right: it says so, its state can be saved, and it joins again."""
+    survivor, back, lost = filled(lab, 3)
+    for host in (survivor, back):
+        serves(host, "stale")
+    back.kill()
+    lost.kill()
+    misses(survivor, 2)
+    run(FORCE, survivor)
+    serves(survivor)
+    back.start("--join", survivor.listen)
+    back.look("groups/2")
+    run(f"remove {DIRECTORY} --yes", back)
+    back.stop()
+    back.start("--join", survivor.listen)
+    back.look("groups/2")
+    until(lambda: "has this group at another generation" in back.log, 60, back.child.said)
+    for group in (1, 2):
+        run("snapshot GROUP", back, GROUP=group)
+        shutil.copy(max((back.data_dir / "snapshots" / str(group)).glob("*.snap")), lab.folder)
+        run("remove GROUP --yes", back, GROUP=group)
+    (new,) = lab.hosts(1, "new")
+    new.start("--join", survivor.listen)
+    run("cluster remove ADDRESS", survivor, ADDRESS=lost.listen)
+    replicated([survivor, back, new], [1, 2, DIRECTORY])
+    serves(back, "stale")
+    reports(survivor, "HEALTHY")
+    return "it got replicas of the recovered groups"
+
+
+@mishap()
+def parts_of_a_data_directory_are_missing(lab: Lab) -> str:
+    """The state is missing, or the log. Right: all keys are back with the files, or from the snapshots."""
+    (host,) = filled(lab, 1)
+    for group in (1, 2):
+        run("snapshot GROUP", host, GROUP=group)
+    host.stop()
+    whole = shutil.copytree(host.data_dir, lab.folder / "whole")
+    for missing in (["kv", "snapshots"], ["wal"]):
+        for name in missing:
+            shutil.rmtree(host.data_dir / name)
+        host.start("--groups", 2)
+        if "wal" in missing:
+            if host.child.wait() != 1 or "the log was lost" not in host.child.said(3):
+                raise Wrong(f"it does not say what is missing: {host.child.said(3)}")
+        else:
+            has_stopped(host, 1)
+            host.stop()
+        for name in missing:
+            shutil.rmtree(host.data_dir / name, ignore_errors=True)
+            shutil.copytree(whole / name, host.data_dir / name)
+        host.start("--groups", 2)
+        serves(host)
+        for group in (1, 2):
+            run("snapshot GROUP", host, GROUP=group)
+        host.stop()
+        shutil.rmtree(whole)
+        shutil.copytree(host.data_dir, whole)
+
+    shutil.rmtree(host.data_dir / "wal")
+    (host.data_dir / "kv").rename(lab.folder / "state")
+    host.start("--join")  # so that it creates no group
+    host.look("status")
+    for group in (1, 2):
+        file = max((host.data_dir / "snapshots" / str(group)).glob("*.snap"))
+        run("recover restore GROUP --snapshot PATH", host, GROUP=group, PATH=file)
+    serves(host)
+    host.stop()
+    host.start("--groups", 2)
+    serves(host)
+    return f"all {len(VALUES)} keys came back each time"
+
+
+@mishap(release=True)
+def row_cannot_be_decoded(lab: Lab) -> str:
+    """A row is cut short on one host. Right: `check` names the replica, and a move replaces it."""
+    first, second, damaged = hosts = filled(lab, 3)
+    serves(damaged, "stale")
+    damaged.stop()
+    with closing(Rdict(str(damaged.data_dir / "kv"), Options(raw_mode=True))) as rows:
+        (row,) = [key for key, _ in rows.items() if key[8:] == b"kaccount/ann"]
+        rows[row] = rows[row][:4]
+    damaged.start("--join", first.listen)
+    damaged.wait_ready()
+    replicated(hosts, [1, 2])
+    if "not checked" not in (said := run("check", first, status=3)) or damaged.listen not in said:
+        raise Wrong(said)
+    (new,) = lab.hosts(1, "new")
+    new.start("--join", first.listen)
+    new.wait_ready()
+    others = [first, second, new]
+    run("cluster move GROUP --to HOSTS", first, GROUP=1, HOSTS=",".join(each.listen for each in others))
+    replicated(others, [1])
+    serves(new)
+    until(lambda: multiraft("check", "--host", first.http).status == 0, 60, "the replicas do not agree")
+    return "the replica was replaced"
