@@ -103,6 +103,10 @@ def _fill_and_empty(host: Host, leave: int, settings: Mapping[str, object]) -> s
     host.put("last", b"value")  # by itself, with the room that the deletes made
     if host.get("first") != b"value" or host.get("big0") is not None:
         raise Wrong("the keys are not what they were made")
+    _take_room(host.data_dir / "third-program", 40 * MIB)
+    _write_until_full(host, written)
+    subprocess.run(["mount", "-o", f"remount,size={2 * DISK_MIB}m", str(host.data_dir)], check=True)
+    host.put("enlarged", b"value")
     return f"{written} keys filled the disk; without them writes went on by themselves"
 
 

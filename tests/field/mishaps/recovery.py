@@ -36,12 +36,18 @@ def last_entry(host: Host) -> tuple[Path, int]:
     return host.data_dir / "wal" / hit["segment"], hit["offset"] + hit["bytes"] - 1
 
 
-def damage_and_repair(host: Host) -> None:
+def damage(host: Host) -> Path:
+    """Stop the host, and flip a bit of its log. Returns the segment."""
     host.stop()
     path, at = last_entry(host)
     data = bytearray(path.read_bytes())
     data[at] ^= 1
     path.write_bytes(data)
+    return path
+
+
+def damage_and_repair(host: Host) -> None:
+    path = damage(host)
     said = run("wal verify /var/lib/multiraft", status=1, data_dir=host.data_dir)
     said += run("wal repair /var/lib/multiraft", status=1, data_dir=host.data_dir)
     said += run("wal repair /var/lib/multiraft --yes", data_dir=host.data_dir)
@@ -51,7 +57,7 @@ def damage_and_repair(host: Host) -> None:
 
 @mishap()
 def lone_store_with_a_damaged_log(lab: Lab) -> str:
-    """A bit flips, and later the log loses its end. Right: one command brings back all keys each time."""
+    """Bits flip, and the log loses its end. Right: one command brings back all keys each time."""
     (host,) = filled(lab, 1)
     damage_and_repair(host)
     for again in (True, False):
@@ -69,6 +75,13 @@ def lone_store_with_a_damaged_log(lab: Lab) -> str:
             host.stop()
             os.truncate(*last_entry(host))
             run("wal repair /var/lib/multiraft --yes", data_dir=host.data_dir)
+
+    host.put("last", bytes(1000))
+    damage(host)
+    host.start("--groups", 2, settings={"recovery": "salvage"})
+    has_stopped(host, 1)
+    run(FORCE, host)
+    serves(host)
 
     (scratch,) = lab.hosts(1, "scratch")
     run("snapshot GROUP", host, GROUP=1)
