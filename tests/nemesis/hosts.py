@@ -18,7 +18,7 @@ import trio
 from multiraft.cli.ports import free_ports
 from multiraft.engine.groups.later import Later
 from multiraft.testing.simulator.world import Violation
-from tests.field.mishaps.hardware import HANGING_SYNC
+from tests.field.syncs import HANGING_SYNC
 from tests.nemesis import application
 from tests.nemesis.wire import Wire
 from tests.processes.forked import Forked
