@@ -225,10 +225,13 @@ class SnapshotSender:
     def _fits(self, transfer: _Transfer, overtakes: bool) -> bool:
         """Files that exist only for transfers may take half of the free space. One may always try."""
         group, free = transfer.group, self._host.disk_free_bytes
-        if not group.machine.snapshot_on_demand or group.snapshot_file is not None:
+        if not group.machine.snapshot_on_demand or sendable(group) is not None:
             return True
-        others = {each.group for each in self._active if each.group.machine.snapshot_on_demand}
-        if not others or group in others or not (free or self._host.disk_full):
+        active = (each.group for each in self._active if each is not transfer)
+        others = {each for each in active if each.machine.snapshot_on_demand}
+        # A file that is too old for this member stays until the new one is written, and so counts twice.
+        shares_file = group in others and group.snapshot_file is None
+        if not others or shares_file or not (free or self._host.disk_full):
             return True
         sizes = map(self._snapshots.sizes.of, [group, *others])
         return not overtakes and sum(UNKNOWN_BYTES if each is None else each for each in sizes) <= free // 2
@@ -250,6 +253,9 @@ class SnapshotSender:
         elif snapshots.is_held(group) and not snapshots.is_writing(group):
             self._give_way(transfer)
         elif not transfer.is_asked:
+            if group.snapshot_file is not None and not self._fits(transfer, overtakes=False):
+                self._give_way(transfer)  # the file that it was to share has turned out too old for it
+                return
             transfer.is_asked, transfer.since = True, now
             snapshots.want(group, None)
         elif not snapshots.is_taking(group):

@@ -794,8 +794,10 @@ class Snapshots:
         old = min(old, point.index if own_tail(group) is None else index)
         index = max(old, min([index, *held(group, point.index)]))
         index = min(index, stands)
-        # The budget has asked before, but only now is the size of the state known.
-        if index >= group.raft.first_index and (own_tail(group) is None or old):
+        # The budget has asked before, but only now is the size of a state in memory known. For a durable
+        # one its answer stands: a claim to fewer entries might be granted, and then nothing would be freed.
+        is_decided = group.machine.snapshot_on_demand and index <= old
+        if index >= group.raft.first_index and (own_tail(group) is None or old) and not is_decided:
             index = self.lacked.spare(group, index, None if state is None else _size(state.chunks))
         index = max(index, group.raft.first_index - 1)
         self._cutting[group] += 1
