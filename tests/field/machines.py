@@ -45,3 +45,9 @@ class Counts(StateMachine):
         moved = {key: self.counts.pop(key) for key in [*self.counts] if key.encode() >= entry.data}
         if right is not None:
             right.counts.update(moved)
+
+    def check_merge(self, _right):
+        pass
+
+    def merge(self, _entry, right):
+        self.counts.update(right.counts)

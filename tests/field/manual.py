@@ -14,14 +14,15 @@ from tests.cli.helpers import multiraft
 from tests.field.lab import Host, Lab, Wrong, all_vote, until
 
 SMALL_LOG = ["segment_bytes=64KiB", "max_log_bytes=256KiB"]
-MANUAL = (Path(__file__).parents[2] / "docs" / "recovery.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+MANUAL = (DOCS / "recovery.md").read_text()
 VALUES = {"account/ann": b"7", "%F0idle": b"8"}
 FORCE = "recover force-new --all --yes"
 
 
-def run(command: str, host: Host | None = None, status: int = 0, **words: object) -> str:
+def run(command: str, host: Host | None = None, status: int = 0, page: str = MANUAL, **words: object) -> str:
     """Run a command that the manual has, with `words` in place of its placeholders."""
-    if not re.search(rf"multiraft {re.escape(command)}(?! --yes)", MANUAL):
+    if not re.search(rf"multiraft {re.escape(command)}(?! --yes)", page):
         raise Wrong(f"the manual does not have `multiraft {command}`")
     words["/var/lib/multiraft"] = words.get("data_dir")
     arguments = [words.get(each, each) for each in shlex.split(command)]
@@ -67,17 +68,18 @@ def serves(host: Host, consistency: str = "linearizable") -> None:
     )
 
 
+def is_collected(data_dir: Path) -> bool:
+    names = {each.name for each in (data_dir / "wal").glob("*.wal")}
+    return bool(names) and segment_name(1) not in names
+
+
 def collect(hosts: Sequence[Host], write: Callable[[], object] | None = None) -> None:
     """Write until each host has deleted the first segment of its log, as any that has run for a while."""
-
-    def is_collected(host: Host) -> bool:
-        names = {each.name for each in (host.data_dir / "wal").glob("*.wal")}
-        return bool(names) and segment_name(1) not in names
 
     def are_collected() -> bool:
         for _ in range(3):
             write() if write else hosts[0].put("filling", bytes(30_000))
-        return all(map(is_collected, hosts))
+        return all(is_collected(each.data_dir) for each in hosts)
 
     until(are_collected, 90, "the first segment stays")
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import tempfile
-from contextlib import chdir
+from collections.abc import Sequence
+from contextlib import chdir, suppress
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -19,12 +22,14 @@ from tests.field.manual import MANUAL, SMALL_LOG, collect, has_stopped, replicat
 from tests.field.registry import mishap
 
 MACHINES = ("--machines", "tests.field.machines:Counts")
+RIGHT_KEY = "é"
+"""In the second of two ranges."""
 
 
-def _cluster(lab: Lab, *flags: object) -> list[Host]:
+def _cluster(lab: Lab, *flags: object, settings: Sequence[str] = ()) -> list[Host]:
     first, *others = hosts = lab.hosts(3)
     for host in hosts:
-        host.settings += SMALL_LOG
+        host.settings += [*SMALL_LOG, *settings]
     first.start(*MACHINES, *flags)
     for host in others:
         host.start(*MACHINES, "--join", first.listen)
@@ -38,6 +43,20 @@ def _read(lab: Lab, file: str | Path, key: str) -> int:
     exec(MANUAL.partition("```python")[2].partition("```")[0], names)
     with chdir(tempfile.mkdtemp(dir=lab.folder)):
         return trio.run(names["read"], file, Counts, key)
+
+
+def _plant_fault(folder: Path) -> None:
+    """Make this process fail at the next stray entry."""
+    (folder / str(os.getpid())).write_text("no number")
+
+
+def _removes_right(host: Host) -> bool:
+    """The cluster refuses until it has heard of the forced group."""
+    host.look("groups/2")
+    with suppress(Wrong):
+        run("remove RIGHT --yes", host, RIGHT=2)
+        return True
+    return False
 
 
 def _expect(said: str, *words: str) -> None:
@@ -165,3 +184,87 @@ def range_splits_beside_a_stopped_replica(lab: Lab) -> str:
         replicated(hosts, [1, new])
         until(lambda: multiraft("check", "--host", first.http).status == 0, 60, "the replicas differ")
     return "the host got both ranges"
+
+
+@mishap(release=True)
+def host_leaves_the_left_group_before_it_has_merged(lab: Lab) -> str:
+    """Its left replica has stopped, and moves while it is down. Right: the cluster deletes the right one."""
+    first, second, third = hosts = _cluster(lab, "--groups", 2, settings=["balance_leaders=false"])
+    replicated(hosts, [1, 2])
+    with sync.connect_cluster([first.http, second.http]) as cluster:
+        cluster.propose(RIGHT_KEY.encode(), b"", idempotency_key=b"right")
+        collect(hosts, lambda: cluster.propose(b"filling", bytes(30_000)))
+        first.lead(2)
+        (fault := lab.folder / str(third.child.pid)).write_text("no number")
+        cluster.propose(b"ann", STRAY + bytes(lab.folder), idempotency_key=b"ann")
+        has_stopped(third, 1)
+        fault.unlink()
+
+        def is_merged() -> bool:
+            leader = first.look("groups/2")["member_id"]
+            first.call("groups/2/transfer", to=leader)  # the right leader needs a running left replica
+            multiraft("merge", 1, 2, "--host", first.http)
+            return first.look("groups/1")["keys"]["end"] is None
+
+        until(is_merged, 90, "the ranges do not merge")
+        until(lambda: third.look("groups/2")["frozen"], 60, "the host has no frozen replica")
+        third.kill()
+        (new,) = lab.hosts(1, "new")
+        new.start(*MACHINES, "--join", first.listen)
+        new.wait_ready()
+        others = [first, second, new]
+        _tell(first, "cluster", "move", 1, "--to", ",".join(each.listen for each in others))
+        replicated(others, [1])
+
+        third.start(*MACHINES, "--join", first.listen)
+        until(lambda: "deleted a replica of a merged group" in third.log, 90, "the right replica stays")
+        if 2 in [each["id"] for each in third.look("groups")["groups"]]:
+            raise Wrong("the host still lists the right group")
+        if (found := cluster.query(RIGHT_KEY.encode(), RIGHT_KEY)) != 1:
+            raise Wrong(f"the merged range has {found}")
+    return "the replica was deleted, and the left group had its keys"
+
+
+@mishap(release=True)
+def range_stays_frozen_without_its_left_group(lab: Lab) -> str:
+    """The left group is gone before it has decided. Right: the right one is forced once it has no leader."""
+    first, *others = hosts = _cluster(lab, "--groups", 2, settings=["balance_leaders=false"])
+    replicated(hosts, [1, 2])
+    with sync.connect_cluster([first.http]) as cluster:
+        cluster.propose(RIGHT_KEY.encode(), b"", idempotency_key=b"right")
+        collect(hosts, lambda: cluster.propose(b"filling", bytes(30_000)))
+        first.lead(2)
+        run("snapshot GROUP", first, GROUP=1)
+        file = shutil.copy(max((first.data_dir / "snapshots" / "1").glob("*.snap")), lab.folder)
+        faults = [lab.folder / str(host.child.pid) for host in others]
+        for fault in faults:
+            fault.write_text("no number")
+        cluster.propose(b"ann", STRAY + bytes(lab.folder), idempotency_key=b"ann")
+        for host, fault in zip(others, faults, strict=True):
+            has_stopped(host, 1)
+            fault.unlink()
+        first.call("groups/2/transfer", to=first.look("groups/2")["member_id"])
+        merge = lab.command("merge", 1, 2, "--host", first.http)
+        until(lambda: all(host.look("groups/2")["frozen"] for host in hosts), 60, merge.said)
+        merge.kill()
+        first.stop()
+        first.first = partial(_plant_fault, lab.folder)  # a cluster removes only stopped replicas
+        first.start(*MACHINES)
+        has_stopped(first, 1)
+        for host in hosts:
+            run("remove GROUP --yes", host, GROUP=1)
+        wait_leader(hosts, 2)
+        for host in others:
+            host.stop()
+        until(lambda: not first.look("groups/2")["leader"], 60, "the right group keeps its leader")
+        run("recover force-new GROUP --yes", first, GROUP=2)
+        until(lambda: not first.look("groups/2")["frozen"], 30, "the right group stays frozen")
+        for host in others:
+            host.start(*MACHINES, "--join", first.listen)
+            until(partial(_removes_right, host), 60, "the old replica cannot be removed")
+        wait_leader(hosts, DIRECTORY)
+        run("recover restore GROUP --snapshot PATH", first, GROUP=1, PATH=file)
+        replicated(hosts, [1, 2])
+        if (found := cluster.query(RIGHT_KEY.encode(), RIGHT_KEY)) != 1:
+            raise Wrong(f"the right group has {found}")
+    return "the right group thawed, and had its keys"

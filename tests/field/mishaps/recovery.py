@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 from rocksdict import Options, Rdict
@@ -15,6 +16,7 @@ from multiraft.types import DIRECTORY
 from tests.cli.helpers import multiraft
 from tests.field.lab import Host, Lab, Wrong, until, wait_leader
 from tests.field.manual import (
+    DOCS,
     FORCE,
     VALUES,
     filled,
@@ -27,6 +29,7 @@ from tests.field.manual import (
     serves,
 )
 from tests.field.registry import mishap
+from tests.field.syncs import held_syncs
 
 
 def last_entry(host: Host) -> tuple[Path, int]:
@@ -320,3 +323,115 @@ def row_cannot_be_decoded(lab: Lab) -> str:
     serves(new)
     until(lambda: multiraft("check", "--host", first.http).status == 0, 60, "the replicas do not agree")
     return "the replica was replaced"
+
+
+@mishap(release=True)
+def all_hosts_are_lost(lab: Lab) -> str:
+    """A backup and its increment remain. Right: a new cluster has the keys of the increment's moment."""
+    page = (DOCS / "backup.md").read_text()
+    folders = {f"/backup/{day}": lab.folder / day for day in ("monday", "tuesday")}
+    old, *_ = lost = filled(lab, 3)
+    run("backup /backup/monday", old, page=page, **folders)
+    old.put("since", b"saved")
+    run("backup /backup/tuesday --base /backup/monday", old, page=page, **folders)
+    old.put("since", b"lost")
+    for host in lost:
+        host.kill()
+        shutil.rmtree(host.data_dir)
+
+    run("verify /backup/tuesday", page=page, **folders)
+    first, *others = hosts = lab.hosts(3, "new")
+    first.start("--restore", folders["/backup/tuesday"])
+    for host in others:
+        host.start("--join", first.listen)
+    replicated(hosts, [DIRECTORY, 1, 2])
+    until(lambda: "in place" in run("cluster status", first, page=page), 90, "the groups are not in place")
+    first.kill()
+    serves(others[0])
+    until(lambda: others[0].get("since") == b"saved", 60, "the increment is missing")
+    others[1].put("since", b"restored")
+    return "the hosts that joined served the keys of the backup"
+
+
+@mishap(release=True)
+def one_of_three_has_lost_its_state(lab: Lab) -> str:
+    """Its log cannot rebuild the state. Right: its members are removed, and it joins again."""
+    first, second, emptied = hosts = filled(lab, 3, peers=True)
+    members = {group: emptied.look(f"groups/{group}")["member_id"] for group in (1, 2)}
+    for group in members:
+        run("snapshot GROUP", emptied, GROUP=group)
+    emptied.stop()
+    for name in ("kv", "snapshots"):
+        shutil.rmtree(emptied.data_dir / name)
+    emptied.start("--groups", 2, peers=hosts)
+    has_stopped(emptied, 1)
+    for group, member in members.items():
+        wait_leader([first, second], group)
+        rejoin(emptied, first, group, member)
+    replicated(hosts, [1, 2])
+    serves(emptied, "stale")
+    first.kill()
+    emptied.put("after", b"needs the new member's vote")
+    return "the host had all keys again"
+
+
+@mishap(release=True)
+def host_stays_stalled(lab: Lab) -> str:
+    """Its log never syncs again. Right: it is killed and replaced, and no key is lost."""
+    first, second, stalled = hosts = filled(lab, 3)
+    stalled.stop()
+    stalled.start("--join", first.listen, **held_syncs(lab, "/wal/"))
+    stalled.wait_ready()
+    replicated(hosts, [1, 2, DIRECTORY])
+    (lab.folder / "hang").touch()
+    first.put("during", b"the stall")
+    until(lambda: b"Raft log" in stalled.ask("GET", "/ready")[1], 60, "the host does not stall")
+    reports(stalled, "FAILING")
+
+    stalled.kill()
+    (new,) = lab.hosts(1, "new")
+    new.start("--join", first.listen)
+    new.wait_ready()
+    words = {"10.0.0.3:7001": stalled.listen, "10.0.0.4:8001": new.http}
+    page = (DOCS / "operations.md").read_text()
+    run("host replace 10.0.0.3:7001 --with 10.0.0.4:8001", first, page=page, **words)
+    replicated([first, second, new], [1, 2, DIRECTORY])
+    reports(first, "HEALTHY")
+    serves(new, "stale")
+    until(lambda: new.get("during", "stale") == b"the stall", 60, "a write is missing")
+    return "the new host had all keys"
+
+
+@mishap(release=True)
+def two_of_three_with_damaged_logs(lab: Lab) -> str:
+    """The third host is forced. Right: the damaged replicas stay until they are removed, and are rebuilt."""
+    intact, *damaged = hosts = filled(lab, 3)
+    groups = [1, 2, DIRECTORY]
+    serves(intact, "stale")
+    intact.kill()
+    damaged[0].put("later", b"on the damaged hosts only")
+    for host in damaged:
+        damage_and_repair(host)
+
+    intact.start("--groups", 2)
+    for host in damaged:
+        host.start("--join", intact.listen)
+    for host, group in product(damaged, groups):
+        reports(intact, f"group {group} is stopped on {host.listen}")
+    run(FORCE, intact)
+    serves(intact)
+    until(lambda: intact.ask("GET", "/kv/later")[0] == 404, 60, "the intact host has the later write")
+    replicated(hosts, [DIRECTORY])
+    for host in damaged:
+        host.stop()
+        shutil.copytree(host.data_dir, lab.folder / f"copy-of-{host.name}")
+        host.start("--join", intact.listen)
+        for group in (1, 2):
+            if "the log was damaged" not in (why := has_stopped(host, group)):
+                raise Wrong(why)
+            run("remove GROUP --yes", host, GROUP=group)
+    replicated(hosts, groups)
+    reports(intact, "HEALTHY")
+    for host in damaged:
+        serves(host, "stale")
+    return "the damaged replicas stayed until they were removed, and the cluster was healthy again"
