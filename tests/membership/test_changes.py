@@ -336,6 +336,7 @@ async def test_who_leaves_knows_what_became_of_all_that_it_proposed(tmp_path: Pa
                 await gone.leave()
             rest = [group for group in groups if group is not gone]
             assert unknown == 20 * [False]
+            await rest[0].read_barrier()  # it may be a follower
             assert sorted(data for _, data in journal(rest[0]).entries) == sorted(done)
 
 
