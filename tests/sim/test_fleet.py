@@ -27,6 +27,7 @@ SEEDS: Final = range(3)
 NEVER_THERE: Final = {
     "await trio.sleep(IDLE_S)": "a host without a directory",
     "async with trio.open_nursery() as nursery:": "it waits in the block",
+    "await self._host.group(DIRECTORY).snapshot()  # the host is closing": "only a lone host does this",
 }
 """Lines of the reconciler on which a host of a cluster never waits."""
 

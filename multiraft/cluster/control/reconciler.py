@@ -705,7 +705,7 @@ class Reconciler:
         """Save the table if it has changed, and if that is possible."""
         if self._changes() != self.saved:
             with suppress(MultiraftError):
-                await self._host.group(DIRECTORY).snapshot()
+                await self._host.group(DIRECTORY).snapshot()  # the host is closing
 
     def _changes(self) -> int:
         directory = self._router.directory

@@ -154,9 +154,20 @@ async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = 
         budgeted.release()
 
 
+def _may_have_split(group: Group) -> bool:
+    """After a restart, a durable machine can be beyond a split that its group has yet to replay. It then
+    lacks keys that the group's range still has."""
+    if group.machine_at <= group.applied:
+        return False
+    raft = group.raft
+    first, last = max(group.applied + 1, raft.first_index), min(group.machine_at, raft.committed)
+    return first <= last and raft.log.has_conf_change(first, last)
+
+
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
-    if _is_elsewhere(group, key) or (stale and _lacks_state(group)):  # another copy answers, or this later
+    if _is_elsewhere(group, key) or (stale and (_lacks_state(group) or _may_have_split(group))):
+        # Another copy answers, or this one later.
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if stale:
