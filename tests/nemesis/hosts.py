@@ -163,7 +163,7 @@ class Cluster:
             library = folder / "hang.so"
             command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
             subprocess.run(command, input=HANGING_SYNC.encode(), check=True)
-            environment |= {"LD_PRELOAD": str(library), "HANG_FILES": "/"}
+            environment |= {"LD_PRELOAD": str(library), "HANG_FILES": "/", "HANG_CENTISECONDS": "360000"}
         FORKS.set_forkserver_preload([application.__name__])
         with patch.dict(os.environ, environment):
             forkserver.ensure_running()
