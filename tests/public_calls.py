@@ -73,8 +73,8 @@ NOT_GENERATED = {
     "it needs RocksDB, which is not simulated; the nemesis has it": "Host.compact_store Host.watch_store",
     "it is the server's half of Database.backup": "Database.serve_backup",
     "it is for the product's own modules, and no page names it": """
-        Cluster.enter Cluster.forget_host Cluster.hosts_of Cluster.incomplete_ranges Cluster.instead
-        Cluster.left_on Cluster.mark Cluster.outlives Group.makes_room
+        Cluster.enter Cluster.enter_again Cluster.forget_host Cluster.hosts_of Cluster.incomplete_ranges
+        Cluster.instead Cluster.left_on Cluster.mark Cluster.outlives Group.makes_room
     """,
 }
 """The calls that need no generator, by reason."""
