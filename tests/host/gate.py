@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
+from pathlib import Path
 
 from multiraft.interfaces import File
 from multiraft.storage.files import OsFiles
@@ -49,13 +50,15 @@ class GatedFile:
 
 
 class GatedFiles(OsFiles):
-    """The real file system, with a gate before each fdatasync."""
+    """The real file system, with a gate before each fdatasync of the log."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
 
-    def open(self, path: str, *, create: bool = False) -> GatedFile:  # type: ignore[override] # a `File`
-        return GatedFile(super().open(path, create=create), self._gate)
+    def open(self, path: str, *, create: bool = False) -> File:
+        file = super().open(path, create=create)
+        # Other files are written at times of their own, and would count as waiting.
+        return GatedFile(file, self._gate) if Path(path).parent.name == "wal" else file
 
 
 class Gated:
