@@ -30,4 +30,7 @@ APPLY_LAG_PROTOCOL: Final = 12  # slow state machines in a `Reading`
 MOMENTS_PROTOCOL: Final = 13  # proposals with a time and a seed
 STATES_PROTOCOL: Final = 14  # a snapshot that is in the log travels in a message
 ARREARS_PROTOCOL: Final = 14  # leaders tell a host how much it lacks
+PARTS_PROTOCOL: Final = 14  # a large frame may travel in parts
+PROBATION_PROTOCOL: Final = 14  # a host that asks to lead can be told to wait
+PAUSES_PROTOCOL: Final = 14  # a CPU limit in a `Reading`
 RESTORED_PROTOCOL: Final = 14  # group records of format 8, proposals of format 4: then no host can go back

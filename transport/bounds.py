@@ -16,12 +16,12 @@ class Bounds:
     """Above it what is sent is cut into more frames, unless it is one message. What is received is bounded
     by `FRAME_BYTES_MAX`, which is the same everywhere. Default: 1 MiB + 64 KiB."""
     bulk_outbox_bytes: int = 16 * MIB
-    """Frames that wait for a bulk lane; beyond it `send` refuses. One that is larger by itself may wait
-    beside them. Default: 16 MiB."""
+    """Frames that wait for a bulk lane; beyond it `send` refuses, except for groups that have little
+    waiting. The last frame may exceed it. Default: 16 MiB."""
     liveness_outbox_bytes: int = 4 * MIB
     """Frames that wait for a liveness lane; beyond it the session ends. Default: 4 MiB."""
     outbox_frames: int = 4096
-    """Frames that wait for any lane. Default: 4096."""
+    """Frames that wait for a liveness lane. Default: 4096."""
     chunk_bytes: int = 256 * KIB
     """Frames are joined up to this size for one write. Default: 256 KiB."""
 

@@ -11,7 +11,7 @@ cdef class Link:
     cdef public int64_t _frames, _bytes, _dropped, _sessions
     cdef public object address, lane, _dialer, _bounds, _receiver, _random, _links, _pace, _hello, _ip, _over
     cdef public object _sharing, _scope, _session, _outbox, _reason, _version, _patience_times, _opened_at
-    cdef public object _stalled_early, _found, _met, refusal
+    cdef public object _stalled_early, _found, _met, refusal, _backlog
 
     @cython.locals(frames=list, writer=LaneWriter)
     cpdef send(self, items)

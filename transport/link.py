@@ -20,9 +20,11 @@ from multiraft.backoff import pause_after
 from multiraft.config import has_dns_name
 from multiraft.interfaces import Random, Receiver
 from multiraft.logs import get_logger
-from multiraft.messages import Envelope, Hello, Lane, entry_bytes
+from multiraft.messages import Envelope, Hello, Lane, by_owner
 from multiraft.moved import gained_fields
+from multiraft.protocols import PARTS_PROTOCOL
 from multiraft.transport import handshake
+from multiraft.transport.backlog import Backlog
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import ClientSession, Dialer
 from multiraft.transport.frames import WireError
@@ -37,6 +39,9 @@ A busy one would only be asked again, and have more to do."""
 
 SHORT_TIMES: Final = 3
 """A lane that stalls within so many times `stall_timeout_s` of its opening has hardly ever worked."""
+
+OUTBOX_PART: Final = 4
+"""Ahead of its backlog, a bulk lane holds this part of its bound at most, within its window."""
 
 HANDSHAKES_UNPACED: Final = 8
 PACE_TURNS, PACE_S = 24, 0.5
@@ -123,6 +128,8 @@ class Link:
         self._scope = trio.CancelScope()
         self._session: ClientSession | None = None
         self._outbox: Outbox | None = None
+        self._backlog: Backlog | None = None
+        """Of a bulk lane: what waits behind the outbox. It counts only while there is one."""
         self._writer: LaneWriter | None = None
         self._frames = self._bytes = self._dropped = self._sessions = 0
         self._reason = ""
@@ -162,11 +169,10 @@ class Link:
         if outbox is None:
             self._dropped += 1
             return False
-        if outbox.frame_bytes and self.lane is Lane.BULK and not outbox.has_room(entry_bytes(items)):
-            # Before it is encoded: a large value takes long, and whoever sends it tries again and again.
-            self._dropped += 1
-            return False
+        backlog = self._backlog
         try:
+            if backlog is not None and backlog.frame_bytes:
+                return self._queue(backlog, items, None)
             frames = encode_frames(items, self._bounds.max_frame_bytes)
         except WireError as error:
             # This frame can never be sent. Later frames and other lanes are not affected.
@@ -177,18 +183,37 @@ class Link:
                 self._overflow(outbox, f"a frame could not be encoded: {error}")
             self._dropped += 1
             return False
-        writer = self._writer
+        writer, size = self._writer, sum(map(len, frames))
         if writer is None or not writer.write(frames):
-            if not outbox.push(frames):
+            if (writer is not None and writer.is_beyond_window(size)) or not outbox.push(frames):
+                if backlog is not None:
+                    return self._queue(backlog, items, frames)
                 self._dropped += 1
-                if outbox.overflowed:
-                    limit = self._bounds.liveness_outbox_bytes
-                    self._overflow(outbox, f"more than {limit} bytes waited for it")
+                limit = self._bounds.liveness_outbox_bytes
+                self._overflow(outbox, f"more than {limit} bytes waited for it")
                 return False
             if writer is not None:
                 writer.wake()
         self._frames += len(frames)
-        self._bytes += sum(map(len, frames))
+        self._bytes += size
+        return True
+
+    def _queue(self, backlog: Backlog, items: Sequence[Envelope], whole: list[bytes] | None) -> bool:
+        """Have all of `items` wait for their owners' turns, or none. `whole`: they were encoded already."""
+        owned = by_owner(items)
+        if not backlog.has_room(owned):
+            self._dropped += 1
+            return False
+        if whole is not None and len(owned) == 1:
+            encoded = [whole]
+        else:
+            encoded = [encode_frames(each, self._bounds.max_frame_bytes) for each in owned.values()]
+        for owner, frames in zip(owned, encoded, strict=True):
+            backlog.push(owner, frames)
+            self._frames += len(frames)
+            self._bytes += sum(map(len, frames))
+        if self._writer is not None:
+            self._writer.wake()
         return True
 
     def _overflow(self, outbox: Outbox, reason: str) -> None:
@@ -252,7 +277,7 @@ class Link:
         self._shares = self._hello = None
         self._sharing.cancel()
         if self._outbox is not None and self._session is not None:
-            self._dropped += len(self._outbox)
+            self._dropped += len(self._outbox) + len(self._backlog or ())
             self._outbox = None
             self._session.end(reason)
 
@@ -285,7 +310,8 @@ class Link:
         self._scope.cancel()
 
     def statistics(self) -> LinkStatistics:
-        queued = self._outbox.frame_bytes if self._outbox is not None else 0
+        waiting = () if self._outbox is None else (self._outbox, self._backlog)
+        queued = sum(each.frame_bytes for each in waiting if each is not None)
         return LinkStatistics(
             self.address,
             self.lane,
@@ -315,8 +341,8 @@ class Link:
         finally:
             self._pace.under_way.discard(self)
             outbox, self._outbox = self._outbox, None
-            self._dropped += len(outbox) if outbox is not None else 0
-            self._session = self._writer = None
+            self._dropped += len(outbox) + len(self._backlog or ()) if outbox is not None else 0
+            self._session = self._writer = self._backlog = None
             self._over.set()
         self._patience_times = min(4 * self._patience_times, PATIENCE_TIMES_MAX) if session.late else 1
         self._down(ended, was_up=self._sessions > before)
@@ -346,17 +372,20 @@ class Link:
 
     def _up(self, hello: Hello) -> None:
         self._pace.under_way.discard(self)
-        liveness = self.lane is Lane.LIVENESS
-        limit = self._bounds.liveness_outbox_bytes if liveness else self._bounds.bulk_outbox_bytes
-        self._outbox = Outbox(self.lane, limit, self._bounds.outbox_frames)
+        self._version = self._dialer.hello.common_version(hello) or 0
+        bounds = self._bounds
+        if self.lane is Lane.LIVENESS:
+            self._outbox = Outbox(self.lane, bounds.liveness_outbox_bytes, bounds.outbox_frames)
+        else:
+            self._outbox = Outbox(self.lane, bounds.bulk_outbox_bytes // OUTBOX_PART, bounds.outbox_frames)
+            self._backlog = Backlog(bounds.bulk_outbox_bytes, has_parts=self._version >= PARTS_PROTOCOL)
         if self._writer is not None:
-            self._writer.open(self._outbox)
+            self._writer.open(self._outbox, self._backlog)
         self._sessions += 1
         self._opened_at = trio.current_time()
         self._hello, self._over = hello, trio.Event()
         assert self._session is not None
         self._ip, self._found = self._session.dialed.ip, True
-        self._version = self._dialer.hello.common_version(hello) or 0
         self.refusal = ""
         logger.info("peer connection opened", peer=self.address, lane=self.lane.name, host_id=hello.host_id)
         # The peer is known by the address we dial it at, whatever it advertises.
@@ -390,7 +419,7 @@ class Link:
         assert dialed.connection is not None
         self._writer = LaneWriter(dialed.connection, dialed.stream, self._bounds)
         if self._outbox is not None:  # else `_up` is still to come
-            self._writer.open(self._outbox)
+            self._writer.open(self._outbox, self._backlog)
         await self._writer.run()
 
 

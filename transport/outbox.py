@@ -1,9 +1,9 @@
 """Frames that wait for a link, bounded in bytes and in number. Pure.
 
-What happens at the bound depends on the lane. Bulk: the new frame is refused and the caller
-told so; raft sends it again once the other side has what waits before it. Liveness: frames of that
-lane only mean something together and in order, so none is ever dropped alone; the outbox overflows,
-empties itself, and stays shut until its session has been replaced by a new one.
+What happens at the bound depends on the lane. Bulk: the new frame is refused, and waits in the lane's
+`Backlog` if that has room. Liveness: frames of that lane only mean something together and in order, so none
+is ever dropped alone; the outbox overflows, empties itself, and stays shut until its session has been
+replaced by a new one.
 """
 
 from __future__ import annotations
@@ -20,8 +20,6 @@ class Outbox:
     __slots__ = (
         "_frames",
         "_lane",
-        "_large",
-        "_left",
         "_max_bytes",
         "_max_frames",
         "_rest",
@@ -37,10 +35,6 @@ class Outbox:
         self._frames: deque[bytes] = deque()
         self._rest = memoryview(b"")
         """Of a large frame that has left in part."""
-        self._large = (0, 0)
-        """What is above the bound by itself: its bytes, and those that waited with it when it came."""
-        self._left = 0
-        """Bytes that have left since then."""
         self.frame_bytes = 0
         """Bytes that wait."""
         self.lost = 0
@@ -51,35 +45,19 @@ class Outbox:
     def __len__(self) -> int:
         return len(self._frames) + bool(self._rest)
 
-    def has_room(self, size: int) -> bool:
-        """Whether so many bytes more would be taken.
-
-        What is above the bound by itself has a place of its own beside all else: a large frame might never
-        find the outbox empty, and what comes behind it need not wait until it has left.
-        """
-        if not self.frame_bytes:
-            return not self.overflowed
-        large, end = self._large
-        large = max(0, min(large, end - self._left))
-        if size > self._max_bytes:
-            return not large
-        return self.frame_bytes - large + size <= self._max_bytes
-
     def push(self, frames: Sequence[bytes]) -> bool:
         """Queue all of `frames`, or none. An empty outbox takes any frame, however large."""
         if self.overflowed:
             return False
         size = sum(map(len, frames))
         waiting = self._frames
-        fits = self.has_room(size) and len(waiting) + len(frames) <= self._max_frames
+        fits = self.frame_bytes + size <= self._max_bytes and len(waiting) + len(frames) <= self._max_frames
         if self.frame_bytes and not fits:
             if self._lane is Lane.LIVENESS:
                 self.overflow()
             return False
         waiting.extend(frames)
         self.frame_bytes += size
-        if size > self._max_bytes:
-            self._large, self._left = (size, self.frame_bytes), 0
         return True
 
     def overflow(self) -> None:
@@ -102,7 +80,6 @@ class Outbox:
             rest = memoryview(self._frames.popleft())
         part, self._rest = rest[:max_bytes], rest[max_bytes:]
         self.frame_bytes -= len(part)
-        self._left += len(part)
         return part
 
     def take(self, max_bytes: int) -> bytes:
@@ -112,7 +89,6 @@ class Outbox:
             chunk = waiting[0] if len(waiting) == 1 else b"".join(waiting)
             waiting.clear()
             self.frame_bytes = 0
-            self._left += len(chunk)
             return chunk
         taken = [waiting.popleft()]
         size = len(taken[0])
@@ -120,5 +96,4 @@ class Outbox:
             size += len(waiting[0])
             taken.append(waiting.popleft())
         self.frame_bytes -= size
-        self._left += size
         return b"".join(taken)

@@ -6,5 +6,5 @@ from multiraft.transport.wire cimport decode
 @cython.final
 cdef class _LaneReader:
     cdef public FrameSplitter _splitter
-    cdef public object _server, _lane, _frames
+    cdef public object _server, _lane, _frames, _parts
     cdef public bint _stopped, _crashed

@@ -27,6 +27,7 @@ from multiraft.transport.asgi import LaneBody, open_window
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.frames import FrameSplitter, WireError
 from multiraft.transport.handshake import Accepted, Ended, Event, StreamOpen
+from multiraft.transport.parts import FIRST, LAST, Parts
 from multiraft.transport.starts import KnownStarts
 from multiraft.transport.visits import kept
 from multiraft.transport.wire import decode
@@ -325,6 +326,7 @@ class _LaneReader:
         self._server = server
         self._lane = lane
         self._splitter = FrameSplitter()
+        self._parts = Parts()
         self._frames: deque[bytes] = deque()
         """Of the last read, while the receiver has no room for them."""
         self._stopped = False
@@ -361,7 +363,11 @@ class _LaneReader:
         frames += self._splitter.feed(chunk)
         self._stopped = session.ended is not None  # cancellation may come late
         while frames and not self._stopped:
-            items = decode(frames.popleft())
+            body = frames.popleft()
+            whole = self._parts.add(body) if FIRST <= body[0] <= LAST else body
+            if whole is None:
+                continue
+            items = decode(whole)
             if len(items) == 1 and type(word := items[0][2]) is Question and word.topic in server.hears:
                 server.hears[word.topic](session.hello, word.body)
                 continue

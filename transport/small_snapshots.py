@@ -85,7 +85,7 @@ class SmallSnapshots:
             self._taken.discard(number)
 
     def _say(self, address: str, topic: str, row: list[object]) -> bool:
-        return self._lanes.send(address, Lane.BULK, [(0, 0, Question(0, topic, cbor2.dumps(row)))])
+        return self._lanes.send(address, Lane.BULK, [(0, 0, Question(0, topic, cbor2.dumps(row), topic))])
 
     def _answered(self, _: Hello, body: bytes) -> None:
         row = loads(body)

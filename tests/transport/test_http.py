@@ -325,7 +325,7 @@ async def test_lanes_break_and_stall_one_by_one() -> None:
             while not await refused_for_good(lambda: one.send(two.address, BULK, frame)):
                 sent += 1
         (bulk,) = [s for s in one.statistics() if s.lane is BULK]
-        assert bulk.queued_bytes <= 1_000_000
+        assert bulk.queued_bytes <= 1_500_000, "with the reserve, and what is within the window"
         assert b.count(BULK) == 1, "the receiver has no room for more"
         b.room = None
         assert one.send(two.address, LIVENESS, [beat(5)])

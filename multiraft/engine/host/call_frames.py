@@ -6,7 +6,7 @@ of requests in a turn, each for another group.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 import attrs
@@ -26,7 +26,7 @@ Told = Callable[[bool], None]
 class _Frame:
     """What is gathered for one host."""
 
-    words: list[tuple[str, bytes]] = attrs.Factory(list)
+    words: list[tuple[str, bytes, Hashable]] = attrs.Factory(list)
     told: list[Told] = attrs.Factory(list)
     size: int = 0
 
@@ -40,13 +40,13 @@ class CallFrames:
         """By address. Whatever else is said to that host must not overtake them: `send` comes first."""
         self._standby = Standby(self._send_all)
 
-    def add(self, address: str, topic: str, body: bytes, told: Told) -> None:
+    def add(self, address: str, topic: str, body: bytes, owner: Hashable, told: Told) -> None:
         """Have a word leave by the end of this turn, behind those that were added before."""
         frame = self.waiting.get(address)
         if frame is None:
             frame = self.waiting[address] = _Frame()
             self._standby.wake()
-        frame.words.append((topic, body))
+        frame.words.append((topic, body, owner))
         frame.told.append(told)
         frame.size += len(body)
         if frame.size >= BYTES_MAX or len(frame.words) >= WORDS_MAX:

@@ -55,8 +55,8 @@ and refuses further ones."""
 RESERVE_PART: Final = 4
 """On both sides, a reserve of `CALLS_MAX` divided by this is shared out among the owners of further calls."""
 WINDOW_BYTES: Final = 4 << 20
-"""Of one group's unanswered calls to one host; further ones wait here. Links are first in, first out, so
-more would only delay other groups, on the way there and where the group replicates it."""
+"""Of one group's unanswered calls to one host; further ones wait here. More would only fill the link, and
+delay other groups where the group replicates it."""
 WINDOW_LOOKS: Final = 4
 """Looks after which a call no longer counts: it may be waiting for one that is behind it."""
 SMALL_BYTES: Final = 1 << 10
@@ -107,11 +107,15 @@ class _Call:
         "load",
         "looks",
         "number",
+        "owner",
         "share",
     )
 
-    def __init__(self, calls: Calls, address: str, number: int, waiter: Waiter, share: Hashable) -> None:
+    def __init__(
+        self, calls: Calls, address: str, number: int, waiter: Waiter, share: Hashable, owner: Hashable
+    ) -> None:
         self.share = share
+        self.owner = owner
         self.load: tuple[Hashable, int] | None = None
         """Its window, and the bytes that it holds of that."""
         self._calls = calls
@@ -182,7 +186,13 @@ class Calls:
         self._links_changed = trio.lowlevel.ParkingLot()
         self._frames = CallFrames(questions)
         nursery.start_soon(self._frames.run)
-        self.farewell = Farewell(questions, self._frames, lambda: bool(self._at_work), transport.stop_meeting)
+        self.farewell = Farewell(
+            questions,
+            self._frames,
+            lambda: bool(self._at_work),
+            transport.stop_meeting,
+            scheduler.probation.closes,
+        )
         questions.hears.update({CALL: self._called, ANSWER: self._answered, LOOK: self._looked_for})
 
     @property
@@ -213,7 +223,7 @@ class Calls:
         if load is not None and (is_held_up := self._windows.try_take(*load) is None):
             await self._windows.take(*load)
         try:
-            call = self._new_call(address, waiter, await self._places.take(owner))
+            call = self._new_call(address, waiter, await self._places.take(owner), owner)
         except BaseException:
             if load is not None:
                 self._windows.give_back(*load)
@@ -251,13 +261,13 @@ class Calls:
             self._places.give_back(share)
             return None
         later = Later()
-        call = self._new_call(address, later, share)
+        call = self._new_call(address, later, share, owner)
         call.load = load
         word = cbor2.dumps([call.number, name, body])
         if len(self._calls) > 1 and self._questions.met(address):
             self._has_left(call)
-            self._frames.add(address, CALL, word, partial(self._call_left, call))
-        elif self._say(address, CALL, word):
+            self._frames.add(address, CALL, word, owner, partial(self._call_left, call))
+        elif self._say(address, CALL, word, owner):
             self._has_left(call)
         else:
             self.ended(call)
@@ -289,16 +299,16 @@ class Calls:
         if not left:
             self._pending.fail(call, HostUnreachable(f"the link to {call.address} is full, or broken"))
 
-    def _say(self, address: str, topic: str, body: bytes) -> bool:
-        """Have a word leave now, behind all before it. False: it certainly has not."""
+    def _say(self, address: str, topic: str, body: bytes, owner: Hashable) -> bool:
+        """Have a word leave now, behind its owner's earlier ones. False: it certainly has not."""
         if address in self._frames.waiting:
             self._frames.send(address)
-        return self._questions.tell(address, topic, body)
+        return self._questions.tell(address, topic, body, owner)
 
-    def _new_call(self, address: str, waiter: Waiter, share: Hashable) -> _Call:
+    def _new_call(self, address: str, waiter: Waiter, share: Hashable, owner: Hashable) -> _Call:
         """It takes the place that its caller has acquired."""
         self._number += 1
-        call = self._calls[self._number] = _Call(self, address, self._number, waiter, share)
+        call = self._calls[self._number] = _Call(self, address, self._number, waiter, share, owner)
         return call
 
     def _has_left(self, call: _Call) -> None:
@@ -326,7 +336,7 @@ class Calls:
         """While calls are under way, ask now and then whether they are still worked on."""
         while self._calls:
             await trio.sleep(LOOK_S)
-            for number, call in [*self._calls.items()]:
+            for call in [*self._calls.values()]:
                 if call not in self._pending:
                     continue  # it has not left, or has its answer
                 call.looks += 1
@@ -338,7 +348,7 @@ class Calls:
                     self._mute.add(call.address)
                 if call.is_patient and call.age_looks <= PATIENT_LOOKS:
                     if call.looks <= LOOKS_MAX or not call.looks % LOOKS_MAX:  # they pile up at a busy host
-                        self._frames.add(call.address, LOOK, cbor2.dumps([number]), _said_again)
+                        self._ask_about(call)
                 elif call.looks > LOOKS_MAX or is_silent:
                     silent = OutcomeUnknown(
                         f"the host at {call.address} stopped responding to a call: it is busy, or cannot "
@@ -348,13 +358,17 @@ class Calls:
                 elif call.address in self._scheduler.stalled_peers and call.age_looks > STALLED_LOOKS:
                     self._pending.fail(call, OutcomeUnknown(f"the storage of {call.address} is stalled"))
                 else:
-                    self._frames.add(call.address, LOOK, cbor2.dumps([number]), _said_again)
+                    self._ask_about(call)
         self._looking = False
+
+    def _ask_about(self, call: _Call) -> None:
+        # With the call's owner, so that it cannot overtake the call: that would be unknown there.
+        self._frames.add(call.address, LOOK, cbor2.dumps([call.number]), call.owner, _said_again)
 
     async def _send(self, address: str, topic: str, row: list[Any], owner: Hashable) -> None:
         """Put it on the link to `address`. Raises: HostUnreachable, ClusterMismatch: it did not leave."""
         body = cbor2.dumps(row)
-        if address not in self._sending and self._say(address, topic, body):
+        if address not in self._sending and self._say(address, topic, body, owner):
             return
         self._sending[address] = self._sending.get(address, 0) + 1
         doubts_at = trio.current_time() + SILENT_S
@@ -362,7 +376,7 @@ class Calls:
             # Calls are tried one at a time, as each try encodes the whole body. Their owners take turns.
             with trio.move_on_after(REACH_S):
                 async with self._lines.hold((address, owner)), self._lines.hold((address,)):
-                    await self._send_in_turn(address, topic, row, body, doubts_at)
+                    await self._send_in_turn(address, topic, row, body, owner, doubts_at)
                     return
         finally:
             if left := self._sending.pop(address) - 1:
@@ -370,13 +384,13 @@ class Calls:
         raise HostUnreachable(f"no call to the host at {address} could leave within {REACH_S:g} s")
 
     async def _send_in_turn(
-        self, address: str, topic: str, row: list[Any], body: bytes, doubts_at: float
+        self, address: str, topic: str, row: list[Any], body: bytes, owner: Hashable, doubts_at: float
     ) -> None:
         """From `doubts_at` on, a call waits for no link to a host that is silent by hearsay."""
         while True:
             if topic == CALL:
                 self._check_callee(address, name=row[1])
-            if self._say(address, topic, body):
+            if self._say(address, topic, body, owner):
                 return
             link = self._questions.link(address)
             if link.connected:
@@ -471,12 +485,13 @@ class Calls:
         `gathers`: it waits for others in any case, as the frame of its call may have more calls.
         """
         word = cbor2.dumps([place[-1], kind, answer])
+        _, owner = self._at_work.get(place, (None, None))
         if gathers or len(self._at_work) > 1:
             self._frames.add(
-                peer.address, ANSWER, word, partial(self._answer_left, peer, place, kind, answer)
+                peer.address, ANSWER, word, owner, partial(self._answer_left, peer, place, kind, answer)
             )
         else:
-            self._answer_left(peer, place, kind, answer, self._say(peer.address, ANSWER, word))
+            self._answer_left(peer, place, kind, answer, self._say(peer.address, ANSWER, word, owner))
 
     def _answer_left(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, left: bool) -> None:
         if left or self.farewell.has_left(peer):
@@ -510,7 +525,9 @@ class Calls:
                     break
 
     def _tell(self, peer: Hello, number: int, kind: int, answer: bytes = b"") -> None:
-        self._frames.add(peer.address, ANSWER, cbor2.dumps([number, kind, answer]), _said_again)
+        # Without an owner it stays behind all answers. UNKNOWN must, or a call would fail that has one.
+        owner = None if kind == UNKNOWN else LOOK
+        self._frames.add(peer.address, ANSWER, cbor2.dumps([number, kind, answer]), owner, _said_again)
 
     def _looked_for(self, peer: Hello, body: bytes) -> None:
         self._mute.discard(peer.address)

@@ -991,7 +991,7 @@ class Host(RecoveryCalls):
         """Call the handler `name` on the host at `address` and return its reply.
 
         There is no timeout, and cancelling does not stop the handler. Calls wait at the limits of `answer`.
-        Request and reply may have 256 MiB each, but delay replication, so keep them small.
+        Request and reply may have 256 MiB each, but share the link with replication, so keep them small.
 
         Raises:
             HostUnreachable: Not delivered: no connection within 5 s, no such handler, or the host is busy.

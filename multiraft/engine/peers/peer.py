@@ -25,6 +25,7 @@ from multiraft.messages import (
     HostMessage,
     Lane,
     MessageType,
+    by_owner,
 )
 from multiraft.native import Table, new_table
 from multiraft.types import GroupId
@@ -214,4 +215,11 @@ class Peer:
         self.bulk_bytes = 0
         self.appends = self.acks = None
         if not transport.send(self.address, Lane.BULK, items):
-            self.lost.extend(items)
+            self._send_apart(transport, items)
+
+    def _send_apart(self, transport: Transport, items: list[Envelope]) -> None:
+        """A link that one group has filled still takes the messages of the others."""
+        shares = [*by_owner(items).values()] if self.connected else [items]
+        for share in shares:
+            if len(shares) == 1 or not transport.send(self.address, Lane.BULK, share):
+                self.lost.extend(share)

@@ -8,7 +8,7 @@ What a host merely tells another one needs no pass: a call between hosts costs a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -55,16 +55,16 @@ class Questions:
         self._host.call_soon(partial(self._sender.send, address, (0, 0, question)))
         return question.number
 
-    def tell(self, address: str, topic: str, body: bytes) -> bool:
-        """Say something to the host at `address`, which gives no answer.
+    def tell(self, address: str, topic: str, body: bytes, owner: Hashable = None) -> bool:
+        """Say something to the host at `address`, which gives no answer. `owner`: as in `Question`.
 
         False: it certainly did not leave, as the link is not open yet (it is being opened), or is full.
         """
         self._number += 1
-        return self._sender.send_now(address, [(0, 0, Question(self._number, topic, body))])
+        return self._sender.send_now(address, [(0, 0, Question(self._number, topic, body, owner))])
 
-    def tell_all(self, address: str, words: Iterable[tuple[str, bytes]]) -> bool:
-        """As `tell`, for several topics with their bodies, in one frame. All of them leave, or none."""
+    def tell_all(self, address: str, words: Iterable[tuple[str, bytes, Hashable]]) -> bool:
+        """As `tell`, for several topics with their bodies and owners. All of them leave, or none."""
         self._number += 1
         return self._sender.send_now(address, [(0, 0, Question(self._number, *word)) for word in words])
 

@@ -299,7 +299,7 @@ class SnapshotSender:
         if file.data and peer.protocol >= STATES_PROTOCOL:
             # It leaves as an append does, and raft finds out in the same way if it was lost.
             body = cbor2.dumps([offer.generation, offer.sender, offer.to, offer.term, file.data])
-            if self._questions.tell(peer.address, STATE, body):
+            if self._questions.tell(peer.address, STATE, body, group.id):
                 self._sent(transfer, offer, None)
             else:
                 transfer.again_at = self._host.ticks + 1
