@@ -151,6 +151,36 @@ def test_leaders_leave_a_host_that_gets_no_cpu():
     assert stage.reported(stage.hosts[1])[stage.hosts[0].address].startswith("its CPU is slow")
 
 
+def limit(stage, hosts, cores, seconds):
+    """These hosts find themselves paused for half of the time. The others use twice as much."""
+    for host in stage.hosts:
+        host.cpu_use = cores if host in hosts else 2 * cores
+    for _ in range(10 * seconds):
+        for host in hosts:
+            host.scheduler.slowness.pauses.woken(0.01, 0.06, 0.0)
+        stage.run(0.1)
+
+
+@pytest.mark.parametrize("cores", [0.1, 0.45])
+def test_leaders_leave_a_host_under_a_cpu_limit_and_the_limit_is_named_until_they_return(cores):
+    stage = Load()
+    limit(stage, stage.hosts[:1], cores, 12)
+    assert stage.leading() == [0, 3, 3]
+    stage.stays(20)
+    assert f"CPU limit of {cores:.2f} cores" in stage.reported(stage.hosts[1])[stage.hosts[0].address]
+    stage.until(lambda: stage.leading() == [2, 2, 2], 30)
+    stage.run(5)
+    assert not any(map(stage.reported, stage.hosts))
+
+
+@pytest.mark.parametrize("limited", [2, 3])
+def test_a_cpu_limit_of_most_hosts_moves_nothing(limited):
+    stage = Load()
+    before = stage.terms()
+    limit(stage, stage.hosts[:limited], 0.1, 20)
+    assert stage.terms() == before
+
+
 @pytest.mark.parametrize(("own", "others"), [(0.9, 0.6), (0.1, 0.02)], ids=["computes", "blocks"])
 def test_a_host_that_is_late_from_its_own_work_keeps_its_leaders(own, others):
     stage = Load()

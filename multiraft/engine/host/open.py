@@ -45,7 +45,7 @@ from multiraft.engine.host.process import Young, process_heap, tuned
 from multiraft.engine.host.recovery import Recovery
 from multiraft.engine.host.registry import Registry
 from multiraft.engine.host.replace import read_values, replace_values
-from multiraft.engine.host.runner import Receiver, Runner
+from multiraft.engine.host.runner import Receiver, Runner, measure_pauses
 from multiraft.engine.host.sync_watch import SyncWatch
 from multiraft.engine.host.tombstones import Tombstones
 from multiraft.engine.host.upgrade.directory import upgrade_directory
@@ -343,6 +343,7 @@ class _Opening:
         disk_watch.look()  # before anything is taken
         nursery.start_soon(self._runner.run, scheduler, store, young)
         nursery.start_soon(self._runner.alarm, scheduler)
+        nursery.start_soon(measure_pauses, scheduler.slowness.pauses)
         nursery.start_soon(self._runner.tick, scheduler, clock, watch, disk_watch)
         promise_us = self._settings.promise_us
         if identity.promise_us > promise_us:

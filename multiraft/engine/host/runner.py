@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import thread_time
+from time import process_time, thread_time
 from typing import Final, Protocol
 
 import trio
@@ -14,6 +14,7 @@ from multiraft.engine.host.clock import HostClock
 from multiraft.engine.host.disk_watch import DiskWatch
 from multiraft.engine.host.process import Young
 from multiraft.engine.host.sync_watch import SyncWatch
+from multiraft.engine.liveness.pauses import REST_S, Pauses
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.errors import GroupNotFound, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
@@ -199,6 +200,14 @@ class Runner:
             if scheduler.next_wake_at <= clock.now():  # else what woke it meanwhile has seen to that
                 scheduler.need_pass()
             await trio.lowlevel.checkpoint()
+
+
+async def measure_pauses(pauses: Pauses) -> None:
+    sleep_s = REST_S
+    while True:
+        began, cpu_s = trio.current_time(), process_time()
+        await trio.sleep(sleep_s)
+        sleep_s = pauses.woken(sleep_s, trio.current_time() - began, process_time() - cpu_s)
 
 
 async def _let_others_run(scheduler: Scheduler) -> None:

@@ -18,6 +18,10 @@ STARVED_CPU_TIMES, STARVED_CPU_TIMES_BUSY = 1.25, 0.7
 its leaders to the next host. The second is for a peer that has no CPU to spare either."""
 BUSY_LATE_S: Final = 0.007
 """A host whose timers are so late has no CPU to spare, however little it uses."""
+PAUSED_MIN: Final = 0.15
+"""A host that is paused for less of the time is at no CPU limit worth a move."""
+LIMITED_CPU_TIMES: Final = 0.9
+"""A paused host must get less than this part of a peer's CPU time. Else that peer may have the same limit."""
 APPLY_SHARE_MIN: Final = 0.5
 """State machines that apply for less of the time are not slow. If they lag, they wait for something else,
 such as queries, which would follow the leaders."""
@@ -26,11 +30,13 @@ APPLY_TIMES_BEHIND: Final = 1.5
 FAR_BEHIND_S: Final = 5.0
 """A lag that is slow whatever entries cost on other hosts, if those keep up."""
 
-DISK, CPU, APPLY = 1, 2, 3
+DISK, CPU, APPLY, CPU_LIMIT = 1, 2, 3, 4
 
 _READING: Final = struct.Struct(">fffI?Bf")
 _APPLY_FIELDS: Final = struct.Struct(">fff")
 """They follow from `APPLY_LAG_PROTOCOL` on."""
+_PAUSED: Final = struct.Struct(">f")
+"""It follows them from `PAUSES_PROTOCOL` on."""
 
 
 class Reading(NamedTuple):
@@ -45,33 +51,39 @@ class Reading(NamedTuple):
     leads_none: bool = False
     """It is slow, or was lately."""
     cause: int = 0
-    """Why it is slow now: `DISK`, `CPU`, `APPLY`, or 0."""
+    """Why it is slow now: `DISK`, `CPU`, `APPLY`, `CPU_LIMIT`, or 0."""
     cause_s: float = 0.0
+    """How long that takes. For `CPU_LIMIT`, the CPU time that it got in each second."""
     lag_s: float = 0.0
     """The age of its oldest entry that is committed but not applied; 0 below about a second."""
     apply_share: float = 0.0
     """Seconds spent applying, per second."""
     entry_s: float = -1.0
     """The time to apply an entry. Negative: not known."""
+    paused: float = -1.0
+    """The part of the time in which its process was kept from running (pauses.py). Negative: not known."""
 
     def encode(self) -> bytes:
-        *first, lag_s, apply_share, entry_s = self
-        return _READING.pack(*first) + _APPLY_FIELDS.pack(lag_s, apply_share, entry_s)
+        *first, lag_s, apply_share, entry_s, paused = self
+        return _READING.pack(*first) + _APPLY_FIELDS.pack(lag_s, apply_share, entry_s) + _PAUSED.pack(paused)
 
     @classmethod
     def decode(cls, body: bytes) -> Reading | None:
         """None: it is too short."""
         if len(body) < _READING.size:
             return None
-        fields = _READING.unpack_from(body)
-        if len(body) >= _READING.size + _APPLY_FIELDS.size:
-            fields += _APPLY_FIELDS.unpack_from(body, _READING.size)
+        fields, at = _READING.unpack_from(body), _READING.size
+        for later in (_APPLY_FIELDS, _PAUSED):
+            if len(body) >= at + later.size:
+                fields += later.unpack_from(body, at)
+            at += later.size
         return cls(*fields)
 
     @property
     def delay_s(self) -> float:
         """About how much longer a write takes under a leader on this host; 0 if the host is well."""
-        return max(self.lag_s, max(self.cause_s, SYNC_S_MIN) * self.leads_none)
+        cause_s = LATE_S_MIN if self.cause == CPU_LIMIT else self.cause_s
+        return max(self.lag_s, max(cause_s, SYNC_S_MIN) * self.leads_none)
 
     @property
     def reason(self) -> str:
@@ -80,13 +92,24 @@ class Reading(NamedTuple):
             return f"{SLOW_DISK}: a sync takes {1e3 * self.cause_s:.0f} ms"
         if self.cause == CPU:
             return f"{SLOW_CPU}: timers are {1e3 * self.cause_s:.0f} ms late"
+        if self.cause == CPU_LIMIT:
+            return f"{SLOW_CPU}: it keeps being paused, as by a CPU limit of {self.cause_s:.2f} cores"
         if self.lag_s:
             return f"{SLOW_APPLY}: apply is {self.lag_s:.0f} s behind the log"
         return f"{SLOW_APPLY}: apply takes {1e3 * self.cause_s:.1f} ms per entry"
 
 
+def has_more_cpu(peer: Reading, own: Reading) -> bool:
+    """Whether `own` is at a CPU limit, and `peer` shows by using more that it has a higher one."""
+    is_paused = own.paused >= PAUSED_MIN and 0 <= TIMES * peer.paused < own.paused
+    has_slower_disk = peer.sync_s >= max(SYNC_S_MIN, own.sync_s)
+    return is_paused and own.cpu < LIMITED_CPU_TIMES * peer.cpu and not (peer.leads_none or has_slower_disk)
+
+
 def is_faster(peer: Reading, own: Reading) -> bool:
     """Whether groups would be much better off with a leader on `peer`."""
+    if has_more_cpu(peer, own):
+        return True
     times = STARVED_CPU_TIMES if peer.late_s < BUSY_LATE_S else STARVED_CPU_TIMES_BUSY
     is_starved = own.late_s >= LATE_S_MIN and own.cpu < min(STARVED_CPU, times * peer.cpu)
     has_slow_disk = own.sync_s >= SYNC_S_MIN and peer.sync_s >= 0

@@ -21,26 +21,30 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.liveness.apply_lag import ApplyLag
 from multiraft.engine.liveness.leader_balance import LAG_ENTRIES_MAX, LeaderBalance
+from multiraft.engine.liveness.pauses import Pauses
 from multiraft.engine.liveness.readings import (
     APPLY,
     APPLY_SHARE_MIN,
     BUSY_LATE_S,
     CPU,
+    CPU_LIMIT,
     DISK,
     FAR_BEHIND_S,
     LATE_S_MIN,
+    PAUSED_MIN,
     STARVED_CPU,
     SYNC_S_MIN,
     Reading,
     applies_faster,
     faster_peers,
+    has_more_cpu,
 )
 from multiraft.engine.liveness.stalls import Stalls, transfer_targets
 from multiraft.engine.peers.questions import Questions
 from multiraft.engine.raft.core import RaftRole
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
-from multiraft.protocols import APPLY_LAG_PROTOCOL
+from multiraft.protocols import APPLY_LAG_PROTOCOL, PAUSES_PROTOCOL
 from multiraft.status import SLOW_APPLY, SLOW_DISK
 from multiraft.types import DIRECTORY, GroupId, Role
 
@@ -132,6 +136,13 @@ class Slowness:
         self._sync, self._late = _Series(), _Series()
         self._starved = _Series()
         """The part of `_late` that state machines in the host's thread do not explain."""
+        self.pauses = Pauses()
+        """The host's runner drives it."""
+        self._paused = deque([0.0] * SAMPLES, maxlen=SAMPLES)
+        self._paused_s = self._inline_s = 0.0
+        """`pauses.total_s` and the time of state machines in the host's thread, at the last look."""
+        self._limit = 0.0
+        """The CPU time per second at which it was found slow, until it leads again."""
         self._applies, self._stalls, self._lag = applies, stalls, ApplyLag()
         self._entry, self._apply_s = _Series(), 0.0
         self._apply_shares = deque([0.0] * SAMPLES, maxlen=SAMPLES)
@@ -173,7 +184,7 @@ class Slowness:
             # A delay that has just ended is told too.
             is_delayed = bool(told.delay_s or self._host.delay_s)
             self._host.delay_s = told.delay_s
-            takes_long = own.sync_s >= SYNC_S_MIN or own.late_s >= LATE_S_MIN
+            takes_long = own.sync_s >= SYNC_S_MIN or own.late_s >= LATE_S_MIN or own.paused >= PAUSED_MIN
             if is_delayed or takes_long or own.apply_share >= APPLY_SHARE_MIN:
                 self._asked_at = now
                 for peer in self._questions.neighbours():
@@ -195,6 +206,7 @@ class Slowness:
             self._sync.look(now, self._syncs.count, self._syncs.total_s)
         self._late.look(now, self._wakes, self._late_s)
         self._starved.look(now, self._wakes, self._late_s - host.query_s - self._applies.inline_s)
+        self._measure_pauses(now - since)
         self._measure_applies(now, now - since)
         self._own = Reading(
             sync_s=self._sync.least,
@@ -204,10 +216,18 @@ class Slowness:
             lag_s=min(self._lags_s),
             apply_share=fmean(self._apply_shares),
             entry_s=self._entry.least,
+            paused=min(self._paused),
         )
         for address in [address for address, (_, until) in self._heard.items() if now >= until]:
             del self._heard[address], self._peer_lags_s[address]
             host.peer_delays_s.pop(address, None)
+
+    def _measure_pauses(self, elapsed_s: float) -> None:
+        paused_s, inline_s = self.pauses.total_s, self._host.query_s + self._applies.inline_s
+        # State machines that block the host's thread look like pauses, and would follow the leaders.
+        is_explained = inline_s - self._inline_s >= paused_s - self._paused_s
+        self._paused.append(0.0 if is_explained else (paused_s - self._paused_s) / elapsed_s)
+        self._paused_s, self._inline_s = paused_s, inline_s
 
     def _measure_applies(self, now: float, elapsed_s: float) -> None:
         applies, costs = self._applies, self._host.tally.recent_apply_s
@@ -247,8 +267,12 @@ class Slowness:
         host, own = self._host, self._own
         self._faster = faster_peers(own, {at: each for at, (each, _) in self._heard.items()})
         is_slow = bool(self._faster)
-        # This comes first: syncs also seem to take long while state machines block the host's thread.
-        if faster := self._applying_faster():
+        # This comes first: all else seems to take long while a process is paused.
+        if is_slow and any(has_more_cpu(each, own) for each, _ in self._heard.values()):
+            self._limit = own.cpu
+            own = self._own = own._replace(cause=CPU_LIMIT, cause_s=own.cpu)
+        # Syncs also seem to take long while state machines block the host's thread.
+        elif faster := self._applying_faster():
             is_slow, self._faster = True, faster
             own = self._own = own._replace(cause=APPLY, cause_s=self._entry.typical)
         # Syncs also seem to take long while a process gets no CPU.
@@ -256,6 +280,8 @@ class Slowness:
             own = self._own = own._replace(cause=CPU, cause_s=self._late.typical)
         elif is_slow or own.sync_s >= SYNC_S_REPORTED:
             own = self._own = own._replace(cause=DISK, cause_s=self._sync.typical)
+        elif self._limit:  # without its leaders it may stay within the limit, which is still there
+            own = self._own = own._replace(cause=CPU_LIMIT, cause_s=self._limit)
         if is_slow:
             reason = self._told().reason
             if host.slow is None:
@@ -268,7 +294,7 @@ class Slowness:
         if is_slow or is_still_behind or own.sync_s >= self._still_slow_s:
             self._hold.until = now + self._hold_s
         elif host.slow is not None and (now >= self._hold.until or self._is_needed(host.slow)):
-            host.slow, self._still_slow_s = None, inf
+            host.slow, self._still_slow_s, self._limit = None, inf, 0.0
             self._balance.ask_now()
             self._retries.clear()
             log.warning("this host is no longer slow")
@@ -313,11 +339,14 @@ class Slowness:
             leads_none=self._host.slow is not None,
             lag_s=self._lags_s[-1],
             entry_s=self._entry.typical,
+            paused=max(median(self._paused), self._paused[-1]),
         )
 
     def _tell(self, address: str, protocol: int, topic: str, told: Reading) -> None:
         if told.cause == APPLY and protocol < APPLY_LAG_PROTOCOL:
             told = told._replace(cause=0)  # that host would report a slow CPU
+        elif told.cause == CPU_LIMIT and protocol < PAUSES_PROTOCOL:
+            told = told._replace(cause=CPU, cause_s=told.late_s)
         self._questions.tell(address, topic, told.encode())
 
     def _hear(self, asks: bool, peer: Hello, body: bytes) -> None:
