@@ -406,6 +406,8 @@ class Overseer:
         ]
         if table.settings.paused or not self._presence.complete(awaited, table.settings, now):
             return False
+        is_on_probation = self._host.upper.engine.is_on_probation
+        self._presence.on_probation = {n for n, each in table.hosts.items() if is_on_probation(each.address)}
         # The directory gets its voters before the ranges do. Otherwise the cluster would look fully
         # replicated while the loss of its first host would stop all joins and moves for good.
         if self._awaits_voters(group, self._presence, now):
@@ -455,6 +457,7 @@ class Overseer:
                 and host.state is HostState.UP
                 and presence.not_ready(host.number, now) is None
                 and presence.reaches_all(host.number)
+                and host.number not in presence.on_probation
             ):
                 return member
         return None

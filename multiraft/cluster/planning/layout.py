@@ -48,11 +48,18 @@ class HostView(NamedTuple):
     """New replicas that rebalancing may have on their way from the groups that it leads (pace.py)."""
     is_only_slow: bool = False
     """It is not ready only because it is slow. A slow replica is better than none."""
+    is_on_probation: bool = False
+    """It has failed repeatedly (liveness/probation.py). It gets only leaders that must leave another host."""
 
     @property
     def takes_repairs(self) -> bool:
         """Whether it may get a replica that is missing, or must leave another host."""
         return self.ready or self.is_only_slow
+
+    @property
+    def takes_leaders(self) -> bool:
+        """Whether it may get leaders that could as well stay where they are."""
+        return self.ready and self.balances_leaders and not self.is_on_probation
 
     @property
     def takes_part(self) -> bool:

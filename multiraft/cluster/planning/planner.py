@@ -157,12 +157,17 @@ class _Planner:
     def best_leader(self, hosts: Sequence[int]) -> int:
         return min(
             hosts,
-            key=lambda h: (h not in self.round.preferred, self.round.leaders[h] / self.hosts[h].capacity),
+            key=lambda h: (
+                self.hosts[h].is_on_probation,
+                h not in self.round.preferred,
+                self.round.leaders[h] / self.hosts[h].capacity,
+            ),
         )
 
     def lead_in_zones(self) -> None:
         """Only to hosts that `lead_elsewhere` would leave a leader on, or it would go back and forth."""
         healthy = {h for h in self.round.preferred if self.hosts[h].takes_part}
+        healthy = {h for h in healthy if not self.hosts[h].is_on_probation}
         for group, row in self.groups.items() if healthy else ():
             if row.leader and row.leader not in self.round.preferred and group not in self.plan.leaders:
                 fit = [h for h in self.successors(row) if h in healthy and self.reaches_all(h, row)]
@@ -173,9 +178,7 @@ class _Planner:
         """Balance ignores these leaderships, or it would move other ranges and replicas to offset them."""
         for number in self.round.up:
             host = self.hosts[number]
-            if not (host.ready and host.balances_leaders) or (
-                self.round.preferred and number not in self.round.preferred
-            ):
+            if not host.takes_leaders or (self.round.preferred and number not in self.round.preferred):
                 continue
             for group in sorted(host.writes):
                 row = self.groups.get(group)
@@ -224,7 +227,7 @@ class _Planner:
         lows = [(each, min(map(each.share, self.round.up)) + each.band) for each in measures]
         above = {h: max(each.share(h) - low for each, low in lows) for h in self.round.up}
         sources = [h for h in self.round.up if hosts[h].balances_leaders and above[h] >= 0]
-        willing = {h for h, host in hosts.items() if host.balances_leaders and host.ready}
+        willing = {h for h, host in hosts.items() if host.takes_leaders}
         for source in first_and_some(
             sorted(sources, key=lambda h: -above[h]), FULLEST_MAX, self.round.random
         ):

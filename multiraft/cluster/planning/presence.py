@@ -172,6 +172,8 @@ class Presence:
         self.writers = Writers()
         self.notices: Mapping[str, Notice] = {}
         """By address, as of this round."""
+        self.on_probation: AbstractSet[int] = frozenset()
+        """Hosts that keep failing, as of this round. The engine knows, also from before it led."""
         self.reports: dict[int, Report] = {}
         """The last of each host, the oldest first."""
         self._heard: dict[int, float] = {}

@@ -40,6 +40,7 @@ def host_views(
             unfit=presence.notices.get(host.address, ALL_WELL).unfit,
             is_awaited=presence.not_ready(number, now) in (STARTING, BEHIND),
             sends=sends,
+            is_on_probation=number in presence.on_probation,
             is_only_slow=is_only_slow(presence.not_ready(number, now)),
         )
         for number, host in hosts.items()

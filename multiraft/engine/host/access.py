@@ -30,6 +30,16 @@ class EngineAccess:
         """Whether the event loop is at its limit, however little CPU time it gets."""
         return self._scheduler.slowness.is_late
 
+    def is_on_probation(self, address: str) -> bool:
+        """Whether the host there has failed repeatedly, so that rebalancing is to give it no leaders."""
+        return self._scheduler.probation.wait_s(address) > 0
+
+    def silent_hosts(self) -> list[str]:
+        """The addresses of the hosts whose heartbeats are missing, here or by hearsay."""
+        questions = self._scheduler.questions
+        known = {peer.address for peer in questions.neighbours()}.union(questions.hearsay or ())
+        return sorted(address for address in known if questions.silent_s(address) > 0)
+
     def has_hung_machine(self) -> bool:
         """Whether a state machine is stuck here with entries that another replica has applied quickly."""
         return bool(self._scheduler.stalls.hung.groups)

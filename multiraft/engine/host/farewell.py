@@ -9,7 +9,7 @@
     hears that it does                 <-
     closes its links
 
-Links keep the order of what they carry. Without this the outcome of a call that was on its way would be
+These questions stay behind all calls and answers. Without this the outcome of a call on its way would be
 unknown, and a cluster could not be restarted host by host under writes.
 """
 
@@ -44,6 +44,7 @@ class Farewell:
     Args:
         at_work: Whether calls of other hosts are worked on, or their answers still have to leave.
         stop_meeting: Keeps out hosts that have no link yet, and returns the addresses of those that have.
+        closes: Hears of another host that closes.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class Farewell:
         frames: CallFrames,
         at_work: Callable[[], bool],
         stop_meeting: Callable[[], list[str]],
+        closes: Callable[[Hello], None],
     ) -> None:
         self.said = False
         """This host closes, and takes no calls."""
@@ -61,6 +63,7 @@ class Farewell:
         self._frames = frames
         self._at_work = at_work
         self._stop_meeting = stop_meeting
+        self._closes = closes
         self._closing: dict[str, tuple[int, int]] = {}
         """Other hosts that take none, by address: their ids, and which start of theirs it was."""
         self._left: dict[str, tuple[int, int]] = {}
@@ -108,6 +111,7 @@ class Farewell:
 
     def _heard(self, peer: Hello, _: bytes) -> bytes:
         self._closing[peer.address] = peer.host_id, peer.epoch
+        self._closes(peer)
         self._frames.send(peer.address)  # the answer says that the last call has left
         return b""
 

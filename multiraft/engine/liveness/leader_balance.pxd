@@ -6,6 +6,7 @@ from multiraft.engine.groups.replica cimport Replica
 cdef class LeaderBalance:
     cdef public dict _missed, _placed
     cdef public list _round
+    cdef public object _tick_s, _probation, _round_at, _is_put_off
     cdef public object _backoff, _ticks, _settled_at
     cdef public set _by_hand, _declined, _ours
 

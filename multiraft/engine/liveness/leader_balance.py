@@ -13,7 +13,7 @@ moved once at most, whatever others do meanwhile: nothing here compares hosts, w
 
 *It does not go back and forth with a host that keeps failing.* A host asks for nothing until it has been up
 for a while. If it loses groups that it should lead it waits again, and twice as long each time that this
-happens soon.
+happens soon. It forgets that when it crashes, so its leaders keep a record too (probation.py).
 
 *It undoes nothing that somebody wants.* A leader that was given the leadership by name keeps it (`PLACED`),
 as long as it leads; so a program, or a planner, has the last word. A member that was told to step down does
@@ -28,14 +28,18 @@ nothing else hangs on it.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import ceil, inf
 from typing import Final
 
 from multiraft.backoff import Backoff
+from multiraft.config import HostConfig
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.succession import quickest
+from multiraft.engine.liveness.probation import NOT_YET, SECONDS, Probation
+from multiraft.engine.peers.questions import Questions
 from multiraft.engine.raft.core import RaftRole
 from multiraft.engine.raft.progress import REPLICATE
-from multiraft.messages import FOLLOWED, PINNED, PLACED, PLANNED, WELCOME, Message
+from multiraft.messages import FOLLOWED, PINNED, PLACED, PLANNED, WELCOME, Hello, Message
 from multiraft.types import GroupId, MemberId, Role, Term
 
 SETTLE_TIMEOUTS: Final = 4
@@ -55,10 +59,16 @@ LAG_ENTRIES_MAX: Final = 256
 class LeaderBalance:
     """Requests for leadership, of the groups of one host: those it makes, and those it grants."""
 
-    def __init__(self, election_ticks: int) -> None:
+    def __init__(self, config: HostConfig, questions: Questions, probation: Probation) -> None:
+        election_ticks, self._tick_s = config.election_ticks, config.tick_interval_s
+        self._probation = probation
         self._backoff = Backoff(SETTLE_TIMEOUTS * election_ticks, SETTLE_TIMEOUTS_MAX * election_ticks)
         self._ticks = 0
         self._settled_at = self._backoff.first
+        """When the wait after the last loss ends."""
+        self._round_at = 0.0
+        """When the next round of requests may begin."""
+        self._is_put_off = False
         self._missed: dict[Group, int] = {}
         """Groups that others lead, and this host should: how often they may still ask."""
         self._round: list[Group] = []
@@ -70,6 +80,7 @@ class LeaderBalance:
         self._declined: set[Group] = set()
         self._ours: set[Group] = set()
         """Groups that were here when the host was opened, were split off here, or were led here since."""
+        questions.hears[NOT_YET] = self._put_off
 
     def began_here(self, groups: Iterable[Group]) -> None:
         """Groups found in the log, or split off here."""
@@ -117,13 +128,22 @@ class LeaderBalance:
 
     def ask_now(self) -> None:
         """The host gave its groups away itself, and has waited enough."""
-        self._settled_at = self._ticks
+        self._settled_at = self._round_at = self._ticks
+
+    def _put_off(self, _peer: Hello, body: bytes) -> None:
+        """A leader has this host on probation. The requests so far do not count."""
+        if len(body) != SECONDS.size or not 0 <= (wait_s := SECONDS.unpack(body)[0]) < inf:
+            return
+        self._is_put_off, self._round = True, []
+        self._round_at = max(self._round_at, self._ticks + ceil(wait_s / self._tick_s))
 
     def tick(self) -> list[Group]:
         """A tick interval is over. The groups whose members here are to ask for the leadership now."""
         self._ticks += 1
-        if not self._missed or self._ticks < self._settled_at:
+        if not self._missed or self._ticks < max(self._settled_at, self._round_at):
             return []
+        if self._is_put_off:
+            self._missed, self._is_put_off = dict.fromkeys(self._missed, ASKS_MAX), False
         if not self._round and not self._is_catching_up():
             self._round = list(self._missed)
         asking = []
@@ -138,7 +158,7 @@ class LeaderBalance:
             else:
                 del self._missed[group]
         if not self._round:
-            self._settled_at = self._ticks + self._backoff.first // 2  # the next round
+            self._round_at = self._ticks + self._backoff.first // 2
         return asking
 
     def _is_catching_up(self) -> bool:
@@ -187,6 +207,9 @@ class LeaderBalance:
             and progress.attachment is not None
             and raft.last_index - progress.match <= LAG_ENTRIES_MAX
             and not (raft.lead_transferee or raft.changing or raft.settling or group.proposals.changes)
+            and not (
+                message.sender in group.routes and self._probation.puts_off(group.routes[message.sender])
+            )
         )
 
 

@@ -25,7 +25,7 @@ cdef class Pulses:
     cdef public Steps _steps
     cdef public bint paced
     cdef public dict _groups
-    cdef public object _bindings, _host_id, session_changes
+    cdef public object _bindings, _host_id, session_changes, _probation
 
     @cython.locals(peer=Peer, session=Session)
     cpdef hear(self, host, pulse)

@@ -15,6 +15,7 @@ from functools import partial
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.groups.prefetch import FOLLOW, WINDOW, prefetch
 from multiraft.engine.liveness.attachments import Attachments
+from multiraft.engine.liveness.probation import Probation
 from multiraft.engine.liveness.session_changes import SessionChanges
 from multiraft.engine.liveness.sessions import Attachment, Question, Session
 from multiraft.engine.liveness.steps import Steps
@@ -41,6 +42,7 @@ class Pulses:
         bindings: Bindings,
         attachments: Attachments,
         steps: Steps,
+        probation: Probation,
     ) -> None:
         self._host = host
         self._groups = host.groups
@@ -49,6 +51,7 @@ class Pulses:
         self._bindings = bindings
         self._attachments = attachments
         self._steps = steps
+        self._probation = probation
         self._host_id = own.host_id
         self._pacemaker: Session | None = None
         self.paced = False
@@ -82,6 +85,7 @@ class Pulses:
 
     def released(self, peer: Peer) -> None:
         """The link to it is closed, as no group needs it."""
+        self._probation.forget(peer)
         if peer.session is not None:
             self._end(peer.session)
 
@@ -111,6 +115,7 @@ class Pulses:
             return  # of a session that we have left, or a first word to us
         if not session.is_open:
             self._open(session)
+            self._probation.heard(peer, host)
         if pulse.number == 0:
             return
         next_one = session.follows(pulse)

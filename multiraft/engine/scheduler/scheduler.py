@@ -32,6 +32,7 @@ from multiraft.engine.liveness.beat_timer import BeatTimer
 from multiraft.engine.liveness.elections import Elections
 from multiraft.engine.liveness.heartbeats import Heartbeats
 from multiraft.engine.liveness.leader_balance import LeaderBalance, first_voter
+from multiraft.engine.liveness.probation import Probation
 from multiraft.engine.liveness.pulses import Pulses
 from multiraft.engine.liveness.quiescence import Quiescence
 from multiraft.engine.liveness.slowness import Slowness
@@ -137,11 +138,12 @@ class Scheduler(HostState):
         self._roll_call = RollCall(self, own, sender, routes, questions, self.clocks)
 
         attachments = self._attachments = Attachments(self, own, sender)
-        balance = self._balance = LeaderBalance(config.election_ticks)
+        probation = self.probation = Probation(self, questions)
+        balance = self._balance = LeaderBalance(config, questions, probation)
         self.arrears = Arrears(self, questions)
         self._catch_up = CatchUp(self, self.arrears)
         steps = self._steps = Steps(self, sender, routes, bindings, attachments, balance, self._catch_up)
-        pulses = self._pulses = Pulses(self, own, sender, committed, bindings, attachments, steps)
+        pulses = self._pulses = Pulses(self, own, sender, committed, bindings, attachments, steps, probation)
         heartbeats = Heartbeats(self, sender, routes, committed, bindings, attachments, steps)
         elections = self.elections = Elections(self, sender, inbox, steps, random)
         self._quiescence = Quiescence(self, attachments, steps, heartbeats, elections)
