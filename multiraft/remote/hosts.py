@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from math import inf
 from typing import Any, Final
 
@@ -32,6 +32,8 @@ RETIRED_MAX: Final = 4
 and the handshakes and pings would add to the load. For the sake of a lock there may be twice as many."""
 RECHECK_S: Final = 5.0
 """While calls go to spares, the listed hosts are pinged this often."""
+WITNESSES: Final = 2
+"""So many hinted hosts, and as many listed ones, are asked about a suspect. One of them may hang too."""
 LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 """Another host may not have these, but waiting does not help."""
 
@@ -43,7 +45,7 @@ class Hosts:
         self.remote, self.driver, self._probe = remote, driver, probe
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
-        self._leaders = Leaders(remote, driver, self._dialled)
+        self._leaders = Leaders(remote, driver, self._dialled, self._leave_silent)
         self._is_closed, self._checked_at = False, -inf
 
     def check_open(self) -> None:
@@ -100,8 +102,22 @@ class Hosts:
         if host not in self._current:
             link = self._current[host] = Link(self.remote, self.driver, host, self._leaders.learn)
             link.may_be_replaced = self._has_room
+            link.on_suspect, link.on_silent = self._ask_about, self._leave_silent
             self._links.append(link)
         return self._current[host]
+
+    def _ask_about(self, suspect: Link) -> None:
+        """Ping other hosts, whose replies say whom they do not hear."""
+        hinted = [each for each in self._leaders.links.values() if not each.is_retired]
+        listed = [each for each in self.remote.failover.hosts if each != suspect.host]
+        for witness in (*hinted[:WITNESSES], *map(self._link_to, listed[:WITNESSES])):
+            witness.check()
+
+    def _leave_silent(self, silent: Container[str]) -> None:
+        for link in [*self._links]:
+            # A host that has not said its name has had no request, so nothing is lost if it is another.
+            if link.is_suspect and (link.hello is None or link.hello.get("host") in silent):
+                link.give_up()
 
     def _has_room(self, is_urgent: bool) -> bool:
         retired = sum(each.is_retired and each.closed is None for each in self._links)

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -40,10 +40,20 @@ QUEUE_MIN: Final = 8
 
 
 class Leaders:
-    """`dialled` returns the client address of the host that gets all other calls, if it is known."""
+    """`dialled` returns the client address of the host that gets all other calls, if it is known.
 
-    def __init__(self, remote: Remote, driver: Driver, dialled: Callable[[], str | None]) -> None:
+    `on_silent` is as in `Link`.
+    """
+
+    def __init__(
+        self,
+        remote: Remote,
+        driver: Driver,
+        dialled: Callable[[], str | None],
+        on_silent: Callable[[Container[str]], None],
+    ) -> None:
         self.remote, self.driver, self._dialled = remote, driver, dialled
+        self.on_silent = on_silent
         self.hints = Hints()
         self._last_dialled: str | None = None
         self.links: dict[str, HintedLink] = {}
@@ -108,6 +118,7 @@ class HintedLink(Link):
         failover.cluster = shared.failover.cluster
         remote = replace(shared, failover=failover)
         super().__init__(remote, leaders.driver, failover.hosts[0], partial(leaders.learn, is_dialled=False))
+        self.on_silent = leaders.on_silent
 
     def start(self, request: Request) -> None:
         if self._busy_until < inf and time.monotonic() > self._busy_until:

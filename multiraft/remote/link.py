@@ -7,6 +7,8 @@
    in a queue or for a lock, or runs a slow function. While the host works on a long call, that has no limit.
    Its machine may hang, so a request that can be repeated becomes *overdue*, and is copied to another host.
 5. A request that cannot be repeated outlasts its deadline. Its link fails for new calls, but stays open.
+6. A host that leaves even a ping unanswered is *suspect*. It may only be busy or far away, so it is left
+   before `attempt_s` only if another host misses its heartbeats too.
 """
 
 from __future__ import annotations
@@ -48,6 +50,8 @@ SLOW_BYTES_S: Final = 1 << 20
 """A request gets one more second for each of these in flight."""
 TICKS: Final = 8
 """In `attempt_s`."""
+SUSPECT_TICKS: Final = 3
+"""Of silence. A ping leaves in the tick before, if none is under way."""
 RECONNECT_S: Final = 1.0
 """After a failure, an older link is replaced, so that a load balancer can choose another host."""
 QUIET_S: Final = 1.0
@@ -93,6 +97,10 @@ class Link:
     def __init__(self, remote: Remote, driver: Driver, host: str, on_hint: Callable[[Any], None]) -> None:
         self._on_hint = on_hint
         self.may_be_replaced: Callable[[bool], bool] = lambda _is_urgent: True
+        self.on_suspect: Callable[[Link], None] = lambda _link: None
+        """Called in each tick while it `is_suspect`, and more than a ping waits."""
+        self.on_silent: Callable[[Container[str]], None] = lambda _hosts: None
+        """Gets the hosts that this link's host does not hear, if it is well itself."""
         self._target, self._remote, self._driver = Target(driver, remote.failover, host), remote, driver
         self.hello: Hello | None = None
         self.is_retired = self._is_flushing = self._is_ticking = False
@@ -280,8 +288,22 @@ class Link:
     def check(self) -> None:
         """Have the host pinged, although no call needs it."""
         if self.hello is not None:
-            self._send_ping()
+            Link._send_ping(self)  # a hinted link would find no reason of its own
         self._flush_soon()
+
+    @property
+    def is_suspect(self) -> bool:
+        is_asked = self.hello is None or (self._ping is not None and self._pinged_at < self._now)
+        return self.closed is None and is_asked and self._silent_ticks() >= SUSPECT_TICKS
+
+    def _silent_ticks(self) -> int:
+        return round((self._now - self._heard_at) * TICKS / self._remote.attempt_s)
+
+    def give_up(self) -> None:
+        """Other hosts do not hear this one either. All goes on as if a ping had timed out."""
+        error = HostUnreachable(f"{self.host} does not answer, and other hosts do not hear it")
+        self._broke(Failed(self.host, error, timed_out=True))
+        self._remote.failover.lost(self.host)
 
     def _is_silent(self) -> bool:
         """Whether even pings, which follow each other sooner than this, have had no reply."""
@@ -304,6 +326,12 @@ class Link:
     def _is_busy(self) -> bool:
         return bool(self._sent) or any(lane.queue for lane in self._lanes)
 
+    def _has_callers(self) -> bool:
+        return len(self._sent) > (self._ping is not None) or any(lane.queue for lane in self._lanes)
+
+    def _awaits_reply(self) -> bool:
+        return len(self._sent) > self._lanes[POLLS].count
+
     def _tick(self) -> None:
         attempt_s, self._is_ticking = self._remote.attempt_s, False
         self._now += attempt_s / TICKS
@@ -323,6 +351,10 @@ class Link:
             return
         if self._now >= self._pinged_at + attempt_s / 2:
             self._send_ping()  # also as the first POST, if a proxy leaves the upgrade unanswered
+        elif self._silent_ticks() >= SUSPECT_TICKS - 1 and self.hello is not None and self._awaits_reply():
+            self._send_ping()
+        if self.is_suspect and self._has_callers():
+            self.on_suspect(self)
         if self.frames is None and time.monotonic() >= self._upgrade_at:
             self._websocket.close()
             self._upgrade()
@@ -398,6 +430,8 @@ class Link:
             if hello.get("working"):
                 self._keep_waiting(hello.get("occupied"))
             self._extend_deadlines()
+        if type(silent := hello.get("silent")) is list and silent and not hello.get("trouble"):
+            self.on_silent(silent)
         self._ask_for_hints(hello)
         self._flush_soon()
 

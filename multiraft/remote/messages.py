@@ -95,6 +95,7 @@ class Hello(TypedDict, total=False):
     current: bool
     ready: bool
     trouble: str | None
+    silent: list[str]
     proposal_bytes: int
     withdraws: bool
     peeks: bool

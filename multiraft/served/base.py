@@ -126,6 +126,7 @@ class BaseService(ABC):
             "withdraws": True,
             "ready": self._was_ready,
             "trouble": self._node.unhealthy() or self._host.disk_full,
+            "silent": self._host.upper.engine.silent_hosts(),
         }
 
     @contextmanager
