@@ -129,7 +129,7 @@ class Hosts:
             return self._hedged(request, retry)
         lane, extra_s = (POLLS, wire.POLL_S) if request.is_poll else (CALLS, 0)
         sent = Request(request, lane, retry.attempt_s + extra_s, retry.wait_s)
-        sent.called_at = retry.called_at
+        sent.called_at, sent.is_repeat = retry.called_at, retry.may_have_run
         if not retry.wait_s:
             sent.when_overdue = self._copied
         return self.link_for(request, retry).call(sent)
@@ -276,10 +276,11 @@ class Retry:
     Attributes:
         may_be_direct: The next attempt may go to a hinted host.
         is_direct: The last one did.
+        may_have_run: An attempt has failed after it had left.
         wait_s, called_at: As for `Request`.
     """
 
-    may_be_direct, is_direct = True, False
+    may_be_direct, is_direct, may_have_run = True, False, False
     _failures = 0
     _deadline: float | None = None
     _refusing = _down = frozenset[str]()
@@ -305,6 +306,7 @@ class Retry:
     async def after(self, failure: Failed) -> None:
         """Wait for the next attempt. Raises the failure's error `timeout_s` after the first failure."""
         self._hosts.check_open()
+        self.may_have_run |= failure.is_unknown
         was_direct, self.may_be_direct, self.is_direct = self.is_direct, False, False
         if was_direct:  # the listed hosts get all their time and attempts
             return

@@ -8,7 +8,8 @@
    Its machine may hang, so a request that can be repeated becomes *overdue*, and is copied to another host.
 5. A request that cannot be repeated outlasts its deadline. Its link fails for new calls, but stays open.
 6. A host that leaves even a ping unanswered is *suspect*. It may only be busy or far away, so it is left
-   before `attempt_s` only if another host misses its heartbeats too.
+   before `attempt_s` only if another host misses its heartbeats too; or any host's, while it has not said
+   who it is.
 """
 
 from __future__ import annotations
@@ -68,6 +69,8 @@ class Request:
     queued_at = sent_at = deadline = 0.0
     signal: Signal | None = None
     is_done = is_abandoned = is_overdue = False
+    is_repeat = False
+    """An earlier attempt may have run, and have been what blocked its host."""
     when_overdue: Callable[[Link, Request], Awaitable[Any]] | None = None
     """Takes over the waiting for a request that can be repeated."""
     result: Any = None
@@ -300,10 +303,19 @@ class Link:
         return round((self._now - self._heard_at) * TICKS / self._remote.attempt_s)
 
     def give_up(self) -> None:
-        """Other hosts do not hear this one either. All goes on as if a ping had timed out."""
+        """Other hosts do not hear this one either, so its requests time out now.
+
+        Repeats keep their time. Otherwise a query that blocks its host would block each host in turn.
+        """
         error = HostUnreachable(f"{self.host} does not answer, and other hosts do not hear it")
-        self._broke(Failed(self.host, error, timed_out=True))
+        failure = Failed(self.host, error, timed_out=True)
+        self.failed(cause=failure)
         self._remote.failover.lost(self.host)
+        self.is_retired = True
+        waiting = [each for each in self._sent.values() if each.is_repeat or self._waits_on(each)]
+        self._fail_all(failure, {*waiting, self._ping})
+        if not waiting:
+            self.close(failure)
 
     def _is_silent(self) -> bool:
         """Whether even pings, which follow each other sooner than this, have had no reply."""
@@ -330,7 +342,8 @@ class Link:
         return len(self._sent) > (self._ping is not None) or any(lane.queue for lane in self._lanes)
 
     def _awaits_reply(self) -> bool:
-        return len(self._sent) > self._lanes[POLLS].count
+        """Whether silence is a reason to ping. A hinted link has rules of its own."""
+        return self.hello is not None and not self.is_hinted and len(self._sent) > self._lanes[POLLS].count
 
     def _tick(self) -> None:
         attempt_s, self._is_ticking = self._remote.attempt_s, False
@@ -351,7 +364,7 @@ class Link:
             return
         if self._now >= self._pinged_at + attempt_s / 2:
             self._send_ping()  # also as the first POST, if a proxy leaves the upgrade unanswered
-        elif self._silent_ticks() >= SUSPECT_TICKS - 1 and self.hello is not None and self._awaits_reply():
+        elif self._silent_ticks() >= SUSPECT_TICKS - 1 and self._awaits_reply():
             self._send_ping()
         if self.is_suspect and self._has_callers():
             self.on_suspect(self)
@@ -392,6 +405,8 @@ class Link:
             if self.hello is None:  # as long as the callers would wait for their own requests
                 waits = [each.timeout_s for each in self._lanes[CALLS].queue]
                 timeout_s = max([timeout_s, *waits]) - self._now
+            elif not self.is_hinted:  # one that is early must not end the link any sooner
+                timeout_s += max(0.0, self._pinged_at + timeout_s / 2 - self._now)
             self._ping, self._pinged_at = Request(Greet(), ENDS, timeout_s), self._now
             self._send(self._ping)
             self._flush_soon()
@@ -484,7 +499,7 @@ class Link:
             self.idle.pop().stream.close()
         self._fail_all(failure)
 
-    def _fail_all(self, failure: Failed, spared: Container[Request] = ()) -> None:
+    def _fail_all(self, failure: Failed, spared: Container[Request | None] = ()) -> None:
         for lane in self._lanes:
             self._fail_queued(lane, failure)
         last_read = None if self.frames is None else self.frames.last_read

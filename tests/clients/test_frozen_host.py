@@ -19,11 +19,10 @@ async def replicated(fleet, monkeypatch):
     return stage
 
 
-def freeze(stage, seconds):
-    first = stage.hosts[0]
-    first.pause(seconds)
-    stage.network.held[first] = []
-    stage.fleet.world.after(seconds, lambda: stage.network.release(first))
+def freeze(stage, host, seconds):
+    host.pause(seconds)
+    stage.network.held[host] = []
+    stage.fleet.world.after(seconds, lambda: stage.network.release(host))
 
 
 @pytest.mark.parametrize(
@@ -41,13 +40,35 @@ async def test_calls_go_on_within_three_seconds_and_are_applied_once(
     db = stage.db = stage.network.connect(stage.hosts[:listed], direct=direct)
     if has_called:
         await stage.learn()
-    freeze(stage, 8)
+    freeze(stage, stage.hosts[0], 8)
     async with trio.open_nursery() as nursery:
         for number in range(30):
             nursery.start_soon(write, KEYS[number % 3])
             await trio.sleep(0.2)
     await trio.sleep(10)
     assert [await db.get(key) for key in KEYS] == [b"10"] * 3
+
+
+@pytest.mark.parametrize("seconds", [3, 6.5])
+@simulated
+async def test_a_read_that_blocks_its_host_is_repeated_only_once(fleet, monkeypatch, seconds):
+    def blocking(host, real):
+        async def run(request, *rest):
+            if request.is_read:
+                blocked.append(host)
+                freeze(stage, host, seconds)
+                await trio.sleep(seconds)
+            return await real(request, *rest)
+
+        return run
+
+    stage, blocked = await replicated(fleet, monkeypatch), []
+    db = stage.db = stage.network.connect(stage.hosts, direct=False)
+    await stage.learn()
+    for host in stage.hosts:
+        monkeypatch.setattr(service := stage.network.service(host), "run", blocking(host, service.run))
+    assert not [each async for each in db.scan(b"", b"b")]
+    assert blocked == stage.hosts[:2]
 
 
 @pytest.mark.parametrize("is_another_down", [False, True])
