@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+
+from multiraft.runtime import system
 
 
 def cgroup_limits(cgroups: str, mount: Path, controller: str, v1_files: list[str]) -> Iterator[list[int]]:
@@ -25,6 +28,17 @@ def cgroup_limits(cgroups: str, mount: Path, controller: str, v1_files: list[str
         for group in (own, *own.parents):
             with suppress(OSError, ValueError):  # no such file, or "max"
                 yield [int(word) for name in files for word in (root / group / name).read_text().split(" ")]
+
+
+def cpu_quota(cgroups: str, mount: Path) -> float:
+    """The lowest quota, in cores, of the cgroups listed as in /proc/self/cgroup and of their ancestors."""
+    found = cgroup_limits(cgroups, mount, "cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"])
+    return min((runtime / period for runtime, period in found if runtime > 0), default=math.inf)
+
+
+def cpu_limit() -> float:
+    """The quota of this process, in cores. Infinite if it has none."""
+    return cpu_quota(system.read_proc("self/cgroup"), Path("/sys/fs/cgroup"))
 
 
 def memory_bytes(root: str = "/") -> int:

@@ -24,7 +24,6 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from multiraft.cli import many, serve
-from multiraft.cli.cpus import cpu_quota
 from multiraft.cli.exits import REMOVED
 from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
@@ -35,6 +34,7 @@ from multiraft.errors import AddressInUse, ConfigError, MultiraftError
 from multiraft.kv import serve as kv_serve
 from multiraft.kv.config import KvTable
 from multiraft.kv.stopping import Stopping
+from multiraft.runtime.cgroups import cpu_quota
 from tests.cli.helpers import command_line
 from tests.kv.hosts import config, free_addresses
 from tests.kv.redis.servers import Client, until

@@ -1,6 +1,7 @@
 """A CPU limit is told from a host's own work, and from a limit that all hosts have."""
 
 import time
+from math import inf
 
 import pytest
 import trio
@@ -44,8 +45,8 @@ def test_a_host_that_computes_is_not_paused():
     assert pauses.total_s == 0
 
 
-def reading(cpu, paused, sync_s=0.002):
-    return Reading(sync_s, 0.002, cpu, 100, paused=paused)
+def reading(cpu, paused, sync_s=0.002, limit=inf):
+    return Reading(sync_s, 0.002, cpu, 100, paused=paused, cpu_limit=limit)
 
 
 @pytest.mark.parametrize(
@@ -53,6 +54,8 @@ def reading(cpu, paused, sync_s=0.002):
     [
         (reading(0.1, 0.6), reading(0.3, 0.0), True),
         (reading(0.5, 0.2), reading(0.7, 0.01), True),
+        (reading(0.5, 0.4, limit=0.5), reading(0.2, 0.0), True),  # the busiest host has the limit
+        (reading(0.5, 0.4, limit=0.5), reading(0.2, 0.0, limit=0.5), False),
         (reading(0.1, 0.6), reading(0.12, 0.5), False),  # all are limited
         (reading(0.3, 0.2), reading(0.28, 0.0), False),  # the same limit, which only this one reaches
         (reading(0.1, 0.6), reading(0.3, 0.0, sync_s=0.2), False),  # the others are worse
@@ -66,7 +69,7 @@ def test_a_limit_counts_only_beside_peers_with_more_cpu(own, peer, is_slow):
 def test_readings_of_all_releases_are_read():
     told = Reading(0.5, 0.25, 0.125, 7, True, CPU_LIMIT, 0.125, 0.0, 0.0, -1.0, 0.75)
     body = bytes.fromhex("3f000000 3e800000 3e000000 00000007 01 04 3e000000 00000000 00000000 bf800000")
-    assert told.encode() == body + bytes.fromhex("3f400000")
+    assert told.encode() == body + bytes.fromhex("3f400000 7f800000")
     assert Reading.decode(told.encode()) == told
     assert Reading.decode(body) == told._replace(paused=-1.0)
     assert "a CPU limit of 0.12 cores" in told.reason

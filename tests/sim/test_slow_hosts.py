@@ -173,6 +173,16 @@ def test_leaders_leave_a_host_under_a_cpu_limit_and_the_limit_is_named_until_the
     assert not any(map(stage.reported, stage.hosts))
 
 
+def test_a_limit_that_the_others_may_have_too_is_named_and_moves_nothing():
+    stage = Load()
+    before, stage.hosts[0].cpu_use = stage.terms(), 0.9
+    for _ in range(120):
+        stage.hosts[0].scheduler.slowness.pauses.woken(0.01, 0.06, 0.0)
+        stage.run(0.1)
+    assert "CPU limit of 0.90 cores" in stage.reported(stage.hosts[1])[stage.hosts[0].address]
+    assert stage.terms() == before
+
+
 @pytest.mark.parametrize("limited", [2, 3])
 def test_a_cpu_limit_of_most_hosts_moves_nothing(limited):
     stage = Load()

@@ -207,5 +207,5 @@ def test_readings_of_protocols_11_and_12():
     assert Reading.decode(old).encode().startswith(old)
     new = bytes.fromhex("3f000000 3e800000 3e000000 00000007 01 03 3f000000 40000000 3f800000 3f000000")
     assert Reading.decode(new) == Reading(0.5, 0.25, 0.125, 7, True, APPLY, 0.5, 2.0, 1.0, 0.5)
-    assert Reading.decode(new).encode() == new
+    assert Reading.decode(new).encode().startswith(new)
     assert Reading.decode(old[:-1]) is None

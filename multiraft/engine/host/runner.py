@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from time import process_time, thread_time
 from typing import Final, Protocol
 
@@ -20,6 +21,7 @@ from multiraft.errors import GroupNotFound, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
+from multiraft.runtime.cgroups import cpu_limit
 from multiraft.runtime.poller import Standby
 
 STILL_S: Final = 1.0
@@ -35,6 +37,9 @@ YOUNG_PASSES: Final = 8
 LONG_PASS_S: Final = 0.02
 TURNS_AFTER_LONG_PASS: Final = 8
 """Turns of the event loop between a long pass and the next. An HTTP request needs about as many."""
+
+LIMIT_S: Final = 10.0
+"""Between two looks at the CPU limit, which may change while a container runs."""
 
 log = get_logger("multiraft")
 
@@ -203,8 +208,10 @@ class Runner:
 
 
 async def measure_pauses(pauses: Pauses) -> None:
-    sleep_s = REST_S
+    sleep_s, read_at = REST_S, -inf
     while True:
+        if trio.current_time() >= read_at + LIMIT_S:
+            pauses.limit, read_at = cpu_limit(), trio.current_time()
         began, cpu_s = trio.current_time(), process_time()
         await trio.sleep(sleep_s)
         sleep_s = pauses.woken(sleep_s, trio.current_time() - began, process_time() - cpu_s)

@@ -6,6 +6,7 @@ their timers may always be on time. This one is much shorter, and runs only whil
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 SLEEP_S: Final = 0.01
@@ -13,8 +14,8 @@ PAUSE_S_MIN: Final = 0.015
 """Less is another process' turn on the core."""
 SEARCH_S, REST_S = 0.2, 0.8
 """After so long without a pause, the timer rests for so long: each wake-up costs CPU time."""
-WORKING_CPU: Final = 0.02
-"""A host that uses less of a core is idle, and within any limit."""
+WORKING_CPU: Final = 0.05
+"""A host that uses less of a core only rests. So low a limit would stop it during most rests too."""
 
 
 class Pauses:
@@ -22,10 +23,12 @@ class Pauses:
 
     Attributes:
         total_s: The pauses so far.
+        limit: The cores that the process' control group allows, if it has a limit.
     """
 
     def __init__(self) -> None:
         self.total_s = 0.0
+        self.limit = inf
         self._searched_s = SEARCH_S
         """Since the last pause or rest."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from math import inf
 from typing import Final, NamedTuple
 
 from multiraft.status import SLOW_APPLY, SLOW_CPU, SLOW_DISK
@@ -35,8 +36,8 @@ DISK, CPU, APPLY, CPU_LIMIT = 1, 2, 3, 4
 _READING: Final = struct.Struct(">fffI?Bf")
 _APPLY_FIELDS: Final = struct.Struct(">fff")
 """They follow from `APPLY_LAG_PROTOCOL` on."""
-_PAUSED: Final = struct.Struct(">f")
-"""It follows them from `PAUSES_PROTOCOL` on."""
+_PAUSE_FIELDS: Final = struct.Struct(">ff")
+"""These follow them from `PAUSES_PROTOCOL` on."""
 
 
 class Reading(NamedTuple):
@@ -62,10 +63,13 @@ class Reading(NamedTuple):
     """The time to apply an entry. Negative: not known."""
     paused: float = -1.0
     """The part of the time in which its process was kept from running (pauses.py). Negative: not known."""
+    cpu_limit: float = inf
+    """The cores that its control group allows."""
 
     def encode(self) -> bytes:
-        *first, lag_s, apply_share, entry_s, paused = self
-        return _READING.pack(*first) + _APPLY_FIELDS.pack(lag_s, apply_share, entry_s) + _PAUSED.pack(paused)
+        *first, lag_s, apply_share, entry_s, paused, cpu_limit = self
+        later = _APPLY_FIELDS.pack(lag_s, apply_share, entry_s) + _PAUSE_FIELDS.pack(paused, cpu_limit)
+        return _READING.pack(*first) + later
 
     @classmethod
     def decode(cls, body: bytes) -> Reading | None:
@@ -73,7 +77,7 @@ class Reading(NamedTuple):
         if len(body) < _READING.size:
             return None
         fields, at = _READING.unpack_from(body), _READING.size
-        for later in (_APPLY_FIELDS, _PAUSED):
+        for later in (_APPLY_FIELDS, _PAUSE_FIELDS):
             if len(body) >= at + later.size:
                 fields += later.unpack_from(body, at)
             at += later.size
@@ -93,17 +97,22 @@ class Reading(NamedTuple):
         if self.cause == CPU:
             return f"{SLOW_CPU}: timers are {1e3 * self.cause_s:.0f} ms late"
         if self.cause == CPU_LIMIT:
-            return f"{SLOW_CPU}: it keeps being paused, as by a CPU limit of {self.cause_s:.2f} cores"
+            return f"{SLOW_CPU}: it was paused again and again, as by a CPU limit of {self.cause_s:.2f} cores"
         if self.lag_s:
             return f"{SLOW_APPLY}: apply is {self.lag_s:.0f} s behind the log"
         return f"{SLOW_APPLY}: apply takes {1e3 * self.cause_s:.1f} ms per entry"
 
 
+def runs_freely(peer: Reading, own: Reading) -> bool:
+    """Whether `own` keeps being paused, and `peer` does not."""
+    return own.paused >= PAUSED_MIN and 0 <= TIMES * peer.paused < own.paused
+
+
 def has_more_cpu(peer: Reading, own: Reading) -> bool:
-    """Whether `own` is at a CPU limit, and `peer` shows by using more that it has a higher one."""
-    is_paused = own.paused >= PAUSED_MIN and 0 <= TIMES * peer.paused < own.paused
+    """Whether `own` is at a CPU limit, and `peer` has a higher one, by its control group or by its use."""
+    is_higher = own.cpu_limit < LIMITED_CPU_TIMES * peer.cpu_limit or own.cpu < LIMITED_CPU_TIMES * peer.cpu
     has_slower_disk = peer.sync_s >= max(SYNC_S_MIN, own.sync_s)
-    return is_paused and own.cpu < LIMITED_CPU_TIMES * peer.cpu and not (peer.leads_none or has_slower_disk)
+    return runs_freely(peer, own) and is_higher and not (peer.leads_none or has_slower_disk)
 
 
 def is_faster(peer: Reading, own: Reading) -> bool:

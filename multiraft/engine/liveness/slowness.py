@@ -38,6 +38,7 @@ from multiraft.engine.liveness.readings import (
     applies_faster,
     faster_peers,
     has_more_cpu,
+    runs_freely,
 )
 from multiraft.engine.liveness.stalls import Stalls, transfer_targets
 from multiraft.engine.peers.questions import Questions
@@ -58,6 +59,8 @@ SAMPLE_S_MAX: Final = 30.0
 HEARD_S_MAX: Final = 4.0
 SYNC_S_REPORTED: Final = 0.1
 """Such a disk is reported even if no other is faster."""
+LIFTED_TIMES: Final = 1.25
+"""A host that gets so many times its CPU limit has it no more."""
 HOLD_S, HOLD_S_MAX = 30.0, 600.0
 """How long a host must be well before it leads again; twice as long after each relapse. With less to do, it
 may seem well too soon."""
@@ -217,6 +220,7 @@ class Slowness:
             apply_share=fmean(self._apply_shares),
             entry_s=self._entry.least,
             paused=min(self._paused),
+            cpu_limit=self.pauses.limit,
         )
         for address in [address for address, (_, until) in self._heard.items() if now >= until]:
             del self._heard[address], self._peer_lags_s[address]
@@ -280,7 +284,10 @@ class Slowness:
             own = self._own = own._replace(cause=CPU, cause_s=self._late.typical)
         elif is_slow or own.sync_s >= SYNC_S_REPORTED:
             own = self._own = own._replace(cause=DISK, cause_s=self._sync.typical)
-        elif self._limit:  # without its leaders it may stay within the limit, which is still there
+        # It is reported even if the others may have the same limit.
+        elif 2 * sum(runs_freely(each, own) for each, _ in self._heard.values()) > len(self._heard):
+            own = self._own = own._replace(cause=CPU_LIMIT, cause_s=own.cpu)
+        elif own.cpu < LIFTED_TIMES * self._limit:  # without its leaders it may stay within the limit
             own = self._own = own._replace(cause=CPU_LIMIT, cause_s=self._limit)
         if is_slow:
             reason = self._told().reason
