@@ -1,9 +1,14 @@
 """On real sockets, small messages and calls pass the backlogs of others."""
 
+from contextlib import suppress
+
 import attrs
 import pytest
 import trio
+import trio.testing
 
+from multiraft import MultiraftError
+from multiraft.engine.groups.later import Later
 from multiraft.engine.host import calls
 from multiraft.engine.peers.peer import Peer
 from tests.transport.helpers import BULK, QUICK, Recorder, append, beat, hello, open_lane, serve
@@ -72,3 +77,22 @@ async def test_a_small_call_passes_a_large_one_which_is_not_taken_for_lost(
             await trio.sleep(0.01)
         ended.append(len(await a.call(b.address, "small", b"")))
     assert ended == [1, answered]
+
+
+async def test_a_small_call_passes_large_ones_that_wait_for_room(tmp_path):
+    async def large():
+        with suppress(MultiraftError):
+            await a.call(b.address, "large", bytes(4 * MIB))
+
+    async with proxied(tmp_path, 2) as ((a, b), proxies), trio.open_nursery() as nursery:
+        for name in ("large", "small"):
+            b.answer(name, lambda _: Later.of(b""))
+        await a.call(b.address, "small", b"")
+        proxies[1].bytes_s = 1e6
+        for _ in range(8):
+            nursery.start_soon(large)
+        await trio.testing.wait_all_tasks_blocked()
+        assert a._calls._sending
+        await a.call(b.address, "small", b"")
+        assert proxies[1].bytes_in < 2 * MIB
+        proxies[1].bytes_s = float("inf")

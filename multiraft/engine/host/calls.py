@@ -24,7 +24,7 @@ from multiraft.config import ENTRY_BYTES_MAX, dialable
 from multiraft.engine.groups.later import Later
 from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.groups.waiters import TaskWaiter
-from multiraft.engine.host.call_frames import CallFrames
+from multiraft.engine.host.call_frames import BYTES_MAX, CallFrames
 from multiraft.engine.host.farewell import Farewell
 from multiraft.engine.host.upper import UpperLayers
 from multiraft.engine.scheduler.scheduler import Scheduler
@@ -368,7 +368,9 @@ class Calls:
     async def _send(self, address: str, topic: str, row: list[Any], owner: Hashable) -> None:
         """Put it on the link to `address`. Raises: HostUnreachable, ClusterMismatch: it did not leave."""
         body = cbor2.dumps(row)
-        if address not in self._sending and self._say(address, topic, body, owner):
+        # A link that is too full for the large words of others has room for a small one.
+        may_pass = len(body) <= BYTES_MAX and self._lines.has_room((address, owner))
+        if (may_pass or address not in self._sending) and self._say(address, topic, body, owner):
             return
         self._sending[address] = self._sending.get(address, 0) + 1
         doubts_at = trio.current_time() + SILENT_S
@@ -533,7 +535,6 @@ class Calls:
         self._mute.discard(peer.address)
         row = _row(body, (int,))
         if row is not None:
-            # This arrives behind the answer, if that has left: the link keeps the order.
             at_work = (peer.host_id, row[0]) in self._at_work
             self._tell(peer, row[0], AT_WORK if at_work else UNKNOWN)
 
