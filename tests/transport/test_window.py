@@ -1,6 +1,6 @@
 """A lane's window fills a link of any width and length, and leaves no long queue on it."""
 
-from collections import deque
+from heapq import heappop, heappush
 
 import pytest
 
@@ -10,32 +10,30 @@ PIECE = 16 << 10
 
 
 class Path:
-    """A link with a queue of any length, and a sender that always has more."""
+    """A link with a queue of any length, and senders that always have more. They begin a second apart."""
 
-    def __init__(self, bytes_s, trip_s):
-        self.bytes_s, self.trip_s, self.window = bytes_s, trip_s, Window()
+    def __init__(self, bytes_s, trip_s, lanes=1):
+        self.bytes_s, self.trip_s, self.windows = bytes_s, trip_s, [Window() for _ in range(lanes)]
         self.now = self.free_at = 0.0
-        self.pongs = deque([(trip_s, self.window.ping(0.0))])
+        self.pongs = [(lane + trip_s, lane, each.ping(lane)) for lane, each in enumerate(self.windows)]
 
     def run(self, seconds):
         """Returns the part of the link that was used, and the longest wait in its queue."""
-        window, before, began, longest_s = self.window, self.window.sent, self.now, 0.0
+        sent, began, longest_s = 0, self.now, 0.0
         while self.now < began + seconds:
+            self.now, lane, position = heappop(self.pongs)
+            (window := self.windows[lane]).answered(position, self.now)
+            self.ping_if_due(lane)
             while window.room > 0:
-                window.sent += PIECE
+                window.sent, sent = window.sent + PIECE, sent + PIECE
                 self.free_at = max(self.free_at, self.now) + PIECE / self.bytes_s
-                self.ping_if_due()
+                self.ping_if_due(lane)
             longest_s = max(longest_s, self.free_at - self.now)
-            self.now, position = self.pongs.popleft()
-            window.answered(position, self.now)
-            self.ping_if_due()
-        return (window.sent - before) / (self.now - began) / self.bytes_s, longest_s
+        return sent / (self.now - began) / self.bytes_s, longest_s
 
-    def ping_if_due(self):
-        if self.window.sent >= self.window.ping_at:
-            after = self.pongs[-1][0] if self.pongs else 0.0
-            at = max(after, max(self.free_at, self.now) + self.trip_s)
-            self.pongs.append((at, self.window.ping(self.now)))
+    def ping_if_due(self, lane):
+        if (window := self.windows[lane]).sent >= window.ping_at:
+            heappush(self.pongs, (max(self.free_at, self.now) + self.trip_s, lane, window.ping(self.now)))
 
 
 @pytest.mark.parametrize("trip_s", [0.001, 0.06, 0.3])
@@ -48,10 +46,21 @@ def test_it_fills_the_link_with_a_short_queue(bytes_s, trip_s):
     assert longest_s < 0.5 + 2 * trip_s * (trip_s > 0.1)
 
 
+@pytest.mark.parametrize(
+    ("bytes_s", "lanes", "most_s"), [(2e6, 2, 0.2), (2e6, 4, 0.2), (12.5e6, 8, 0.3), (5e5, 4, 1)]
+)
+def test_the_lanes_of_several_hosts_do_not_outbid_each_other(bytes_s, lanes, most_s):
+    path = Path(bytes_s, 0.002, lanes)
+    path.run(15)
+    used, longest_s = path.run(120)
+    assert used > 0.97
+    assert longest_s < most_s
+
+
 def test_it_opens_as_fast_as_tcp_does():
     path = Path(125e6, 0.06)
-    path.run(5 * 0.06)
-    assert path.window.size >= 10 * BYTES_FIRST
+    path.run(6 * 0.06)
+    assert path.windows[0].size >= 10 * BYTES_FIRST
 
 
 def test_it_follows_a_link_that_narrows_and_widens():
