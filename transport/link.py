@@ -24,7 +24,7 @@ from multiraft.messages import Envelope, Hello, Lane, by_owner
 from multiraft.moved import gained_fields
 from multiraft.protocols import PARTS_PROTOCOL
 from multiraft.transport import handshake
-from multiraft.transport.backlog import Backlog
+from multiraft.transport.backlog import Backlog, are_small
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import ClientSession, Dialer
 from multiraft.transport.frames import WireError
@@ -204,14 +204,15 @@ class Link:
         if not backlog.has_room(owned):
             self._dropped += 1
             return False
+        ready: list[Sequence[bytes | Envelope]]
         if whole is not None and len(owned) == 1:
-            encoded = [whole]
+            ready = [whole]
         else:
-            encoded = [encode_frames(each, self._bounds.max_frame_bytes) for each in owned.values()]
-        for owner, frames in zip(owned, encoded, strict=True):
-            backlog.push(owner, frames)
+            most = self._bounds.max_frame_bytes
+            ready = [each if are_small(each) else encode_frames(each, most) for each in owned.values()]
+        for owner, frames in zip(owned, ready, strict=True):
+            self._bytes += backlog.push(owner, frames)
             self._frames += len(frames)
-            self._bytes += sum(map(len, frames))
         if self._writer is not None:
             self._writer.wake()
         return True

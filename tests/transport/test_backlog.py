@@ -6,9 +6,10 @@ from hypothesis import strategies as st
 
 from multiraft.messages import Answer, AppendAcks, Appends, Question, Run, by_owner
 from multiraft.transport import parts
-from multiraft.transport.backlog import Backlog
+from multiraft.transport.backlog import Backlog, are_small
 from multiraft.transport.frames import FrameSplitter, WireError, framed
 from multiraft.transport.parts import FIRST, LAST, MIDDLE, PART_BYTES, Parts
+from multiraft.transport.wire import decode, encode
 from tests.transport.helpers import append, beat
 
 MIB = 1 << 20
@@ -126,6 +127,42 @@ def test_rows_and_questions_are_divided_among_their_owners():
         [call],
         [plain, answer],
     ]
+
+
+def row(group, index):
+    return group, 1, 2, 1, 5, 5, index, index, Run.of([b"x"], first=index + 1, term=5)
+
+
+def through_a_backlog(items):
+    backlog = Backlog(64 * MIB, has_parts=True)
+    for owner, each in by_owner(items).items():
+        assert are_small(each)
+        backlog.push(owner, each)
+    return backlog.take(64 * MIB, 0)
+
+
+def test_small_messages_of_many_groups_take_no_more_bytes_for_having_waited():
+    """Else a link that is nearly full would never recover from a burst."""
+    groups = range(1, 2001)
+    acks = [number for group in groups for number in (group, 1, 1, 2, 5, 9)]
+    items = [(0, 0, Appends([row(group, 9) for group in groups])), (0, 0, AppendAcks(acks))]
+    items += map(beat, groups)
+    assert len(through_a_backlog(items)) < 1.01 * len(encode(items))
+
+
+@given(st.lists(st.tuples(st.integers(1, 3), st.sampled_from("arm")), min_size=1, max_size=30))
+def test_joined_rows_keep_the_order_of_their_group(steps):
+    def made(index, group, kind):
+        if kind == "m":
+            return beat(group, term=index)
+        return 0, 0, Appends([row(group, index)]) if kind == "a" else AppendAcks([group, 1, 1, 2, 5, index])
+
+    def by_group(items):
+        return {group: encode(each) for group, each in by_owner(items).items()}
+
+    items = [made(index, *step) for index, step in enumerate(steps, 1)]
+    frames = FrameSplitter().feed(through_a_backlog(items))
+    assert by_group([item for frame in frames for item in decode(frame)]) == by_group(items)
 
 
 def test_the_bytes_of_parts():
