@@ -283,7 +283,8 @@ async def test_what_finds_no_room_is_not_encoded(monkeypatch: pytest.MonkeyPatch
     bounds = attrs.evolve(QUICK, bulk_outbox_bytes=100_000)
     async with serve(hello(1), a, bounds=bounds) as one, peer_that(lambda _: None) as address:
         await open_lane(one, a, address, BULK)
-        assert one.send(address, BULK, [large])
+        while one.send(address, BULK, [large]):
+            pass
         monkeypatch.setattr(link, "encode_frames", lambda *_: pytest.fail("encoded in vain"))
         assert not one.send(address, BULK, [large])
 
