@@ -14,7 +14,9 @@ def _interrupted(lab: Lab) -> list[Host]:
     flag = lab.folder / "hang"
     for host in others:
         host.stop()
-        host.start("--join", survivor.listen, **held_syncs(lab, "/wal/", at_most_s=2))
+        # With such syncs a transfer of leadership would start elections that never end.
+        options = "--join", survivor.listen, "--set", "balance_leaders=false"
+        host.start(*options, **held_syncs(lab, "/wal/", at_most_s=2))
         host.wait_ready()
     replicated(hosts, [1, 2])
     survivor.lead(2)
