@@ -250,6 +250,10 @@ class StateMachine:
         """Internal: a proposal that is applied first after a restore or forced recovery."""
         return None
 
+    def _is_emptied(self) -> bool:
+        """Internal: whether it is certain that this machine holds nothing, as after it was merged."""
+        return False
+
     def find_receipt(self, receipt_id: bytes, /) -> bytes | None:  # noqa: ARG002 - for those who override it
         """Return the `data` of the stored `Receipt` with this id, or None.
 

@@ -26,8 +26,10 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.guard import PromiseBroken, failure_in, shown
 from multiraft.engine.groups.halves import Split
 from multiraft.engine.groups.logged import freezes_of
+from multiraft.engine.groups.members import Membership
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.groups.proposals import Waiter
+from multiraft.engine.groups.unions import Unite
 from multiraft.engine.host.registry import Registry, check_is_new
 from multiraft.engine.host.remains import Remains, Surroundings, newest_file, remains_of
 from multiraft.engine.host.upper import OtherKeys
@@ -299,7 +301,7 @@ class _Mending(_Forcing):
         keys = self._lost.listed
         if self._is_range(self._group) and not (log.snapshot_point.data or file or keys):
             keys = self._only_gap()
-        around = Surroundings(keys, self._first_inside, self._merged_end, self._may_replay)
+        around = Surroundings(keys, self._first_inside, self._merged_end, self._may_replay, self._lost_merge)
         self._remains = remains_of(log, file, machine, self._forced, around)
         self._scheduler.splits.merges.check_forced(self._group, self._remains.standing.index)
         return self._remains.standing
@@ -357,6 +359,18 @@ class _Mending(_Forcing):
         return min(
             (max(end, each.start) for each in taken if each.end is None or each.end > end), default=None
         )
+
+    def _lost_merge(self, members: Membership) -> Unite | None:
+        """Without it, the right group would thaw and serve its keys from the empty state that is left."""
+        end = None if members.key_range is None else members.key_range.end
+        for right in self._here() if end is not None and members.frozen is None else ():
+            keys = right.membership.key_range
+            if keys is None or keys.start != end or not inner(right.machine)._is_emptied():
+                continue
+            for freeze in freezes_of(right):
+                if (freeze.left, freeze.version) == (self._id, members.version):
+                    return Unite(right.id, right.generation, freeze.index, 0, keys)
+        return None
 
     def _may_replay(self, split: Split) -> bool:
         registry = self._recovery.registry

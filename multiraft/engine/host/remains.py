@@ -19,6 +19,7 @@ from multiraft.engine.groups.halves import HALF_INDEX, Split
 from multiraft.engine.groups.logged import CHECKED_BYTES
 from multiraft.engine.groups.members import Change, Membership
 from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.groups.unions import Unite
 from multiraft.engine.snapshots.standing import INITIAL_INDEX, Standing, standing_of
 from multiraft.errors import MembershipRejected
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine, is_lost, lost_runs
@@ -38,6 +39,8 @@ class Surroundings:
     """Where a range ends that seems to end at this key, given the merges that the host has completed."""
     may_replay: Callable[[Split], bool]
     """False for a split whose new group is here, but has forgotten its generation."""
+    lost_merge: Callable[[Membership], Unite | None]
+    """A merge that the machines show, and that a group with these members does not know of."""
 
 
 @attrs.frozen
@@ -79,6 +82,8 @@ def remains_of(
     stands, since = standing.index, log.snapshot_point if file is None else file.snapshot
     members = Membership.decode(since.data) if since.data else Membership({}, key_range=around.listed)
     members = _replayed(members, log, since.index, stands)
+    if (unite := around.lost_merge(members)) is not None:
+        members = members.changed(Change(merging=unite), stands)
     if standing.file is not None:
         term = standing.file.snapshot.term
     else:
