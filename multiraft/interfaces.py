@@ -250,10 +250,6 @@ class StateMachine:
         """Internal: a proposal that is applied first after a restore or forced recovery."""
         return None
 
-    def _is_emptied(self) -> bool:
-        """Internal: whether it is certain that this machine holds nothing, as after it was merged."""
-        return False
-
     def find_receipt(self, receipt_id: bytes, /) -> bytes | None:  # noqa: ARG002 - for those who override it
         """Return the `data` of the stored `Receipt` with this id, or None.
 
@@ -716,6 +712,14 @@ class Receiver(Protocol):
 
     def snapshot_received(self, peer: Hello, offer: SnapshotOffer, sink: SnapshotSink) -> None:
         """`sink.finish` succeeded."""
+
+
+class ShowsEmptied:
+    """Internal: a state machine that can tell that it was merged. No hook, as a program may use the name."""
+
+    def _is_emptied(self) -> bool:
+        """Whether it is certain that this machine holds nothing."""
+        return False
 
 
 class Transport(Protocol):

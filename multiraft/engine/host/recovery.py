@@ -36,7 +36,7 @@ from multiraft.engine.host.upper import OtherKeys
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.engine.snapshots.standing import Standing, standing_of
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
-from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine, WriteBatch
+from multiraft.interfaces import GroupLog, ShowsEmptied, SnapshotFile, StateMachine, WriteBatch
 from multiraft.messages import EntryKind, HardState, Run
 from multiraft.protocols import FIRST_ENTRY_PROTOCOL
 from multiraft.types import DIRECTORY, GroupId, Index, KeyRange, MemberId
@@ -364,8 +364,10 @@ class _Mending(_Forcing):
         """Without it, the right group would thaw and serve its keys from the empty state that is left."""
         end = None if members.key_range is None else members.key_range.end
         for right in self._here() if end is not None and members.frozen is None else ():
-            keys = right.membership.key_range
-            if keys is None or keys.start != end or not inner(right.machine)._is_emptied():
+            keys, machine = right.membership.key_range, inner(right.machine)
+            if keys is None or keys.start != end:
+                continue
+            if not (isinstance(machine, ShowsEmptied) and machine._is_emptied()):
                 continue
             for freeze in freezes_of(right):
                 if (freeze.left, freeze.version) == (self._id, members.version):
