@@ -39,7 +39,9 @@ from multiraft.cli.deadline import deadline
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.lab.aging import age
 from multiraft.cli.lab.hosts import Hosts, open_hosts
-from multiraft.cli.lab.run import Plan, check_applied, patience_s, prepare, start_load, summary
+from multiraft.cli.lab.plan import Plan
+from multiraft.cli.lab.results import summary
+from multiraft.cli.lab.run import check_applied, patience_s, prepare, start_load
 from multiraft.cli.output import progress
 from multiraft.errors import MultiraftError
 

@@ -229,7 +229,7 @@ class Api:
     place: str
     """`host:port`."""
     _headers: dict[str, str]
-    _tls: ssl.SSLContext | None
+    tls: ssl.SSLContext | None
     at: Callable[[str], Api]
     """Another host, by its http address, with the same credentials."""
     token: str | None = attrs.field(default=None, repr=False)
@@ -356,7 +356,7 @@ class Api:
         if given is not None:
             headers["Content-Type"], body = "application/json", json.dumps(given)
         try:
-            connection = self._dialer.connect(self.place, self._tls)
+            connection = self._dialer.connect(self.place, self.tls)
         except OSError as error:
             raise _NotConnected from error
         sock = connection.sock

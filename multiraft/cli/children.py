@@ -12,6 +12,7 @@ import json
 import os
 import subprocess
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import Any
 
 import trio
@@ -30,7 +31,7 @@ class ChildFailed(MultiraftError):
 class Child:
     """A host process, its log file, and the two ends of the pipes to it."""
 
-    def __init__(self, name: str, process: trio.Process, log: str) -> None:
+    def __init__(self, name: str, process: trio.Process, log: str | None) -> None:
         self.name = name
         self.process = process
         self.was_killed = False
@@ -95,6 +96,8 @@ class Child:
 
     def log_tail(self) -> str:
         """The end of what it wrote to standard error."""
+        if self._log is None:
+            return ""
         try:
             with open(self._log, "rb") as file:
                 file.seek(max(0, os.path.getsize(self._log) - STDERR_TAIL_BYTES))
@@ -122,12 +125,12 @@ class Child:
             await self.kill()
 
 
-async def start_child(name: str, module: str, arguments: Sequence[str], log: str) -> Child:
-    """Start `python -m module`, with its standard error going to the file `log`.
+async def start_child(name: str, module: str, arguments: Sequence[str], log: str | None) -> Child:
+    """Start `python -m module`, with its standard error going to the file `log`, or else to ours.
 
     Variables that are meant for the user's own hosts do not reach it.
     """
-    with open(log, "ab") as stderr:  # noqa: ASYNC230 - a local file, and nothing else is under way
+    with nullcontext() if log is None else open(log, "ab") as stderr:  # noqa: ASYNC230 - a local file
         process = await trio.lowlevel.open_process(
             [*python_command(module), *arguments],
             stdin=subprocess.PIPE,

@@ -110,7 +110,7 @@ def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
     settings = {name: value for name, value in options["settings"].items() if name not in COUNTED}
     if options.get("probe_http"):
         settings["probe_http"] = counted(options["probe_http"], place, "probe_http")
-    return given + [f"--set={name}={_as_toml(value)}" for name, value in settings.items()]
+    return given + [f"--set={name}={as_toml(value)}" for name, value in settings.items()]
 
 
 def counted(address: str, more: int, field: str) -> str:
@@ -121,9 +121,9 @@ def counted(address: str, more: int, field: str) -> str:
     return f"{name}:{int(port) + more}"
 
 
-def _as_toml(value: object) -> str:
+def as_toml(value: object) -> str:
     if isinstance(value, dict):
-        return "{" + ",".join(f"{name}={_as_toml(each)}" for name, each in value.items()) + "}"
+        return "{" + ",".join(f"{name}={as_toml(each)}" for name, each in value.items()) + "}"
     return json.dumps(value, ensure_ascii=False) if isinstance(value, bool | str) else str(value)
 
 

@@ -54,6 +54,9 @@ class Greet(Message, method="hello"):
     is_windowed = False
 
 
+class ListHosts(Message, method="hosts"): ...
+
+
 class Cancel(Message, method="cancel"):
     id: int
 

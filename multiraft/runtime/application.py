@@ -26,15 +26,20 @@ def load_module(name: str, field: str) -> ModuleType:
 
 
 def load_callable(reference: str, field: str) -> Callable[..., Any]:
+    """The class or plain function that `MODULE:NAME` stands for. Raises: ConfigError."""
+    found: Callable[..., Any] = load_name(reference, field)
+    if not callable(found) or inspect.iscoroutinefunction(found):
+        raise ConfigError(field, f"{reference} is not a class or a plain function, but {found!r:.80}")
+    return found
+
+
+def load_name(reference: str, field: str) -> Any:
     """What `MODULE:NAME` stands for. Raises: ConfigError."""
     module_name, _, name = reference.partition(":")
     if not (module_name and name):
         raise ConfigError(field, f"{reference!r} is not of the form MODULE:NAME")
     module = load_module(module_name, field)
     try:
-        found: Callable[..., Any] = attrgetter(name)(module)
+        return attrgetter(name)(module)
     except AttributeError:
         raise ConfigError(field, f"{module!r} has no {name!r}") from None
-    if not callable(found) or inspect.iscoroutinefunction(found):
-        raise ConfigError(field, f"{reference} is not a class or a plain function, but {found!r:.80}")
-    return found

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
@@ -18,7 +19,17 @@ from multiraft.engine.groups.admission import Ticket
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
 from multiraft.records import Decoder
 from multiraft.remote import wire
-from multiraft.remote.messages import AskForHints, Cancel, Greet, Hello, Message, Ping, SlowDown, Withdraw
+from multiraft.remote.messages import (
+    AskForHints,
+    Cancel,
+    Greet,
+    Hello,
+    ListHosts,
+    Message,
+    Ping,
+    SlowDown,
+    Withdraw,
+)
 from multiraft.served.hints import Guide
 from multiraft.values import dumps
 
@@ -30,7 +41,7 @@ AT_HOST: Final = 1.1
 SPANS_MAX: Final = 16
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
-COMMON: Final = (Ping, Greet, Cancel, Withdraw, AskForHints)
+COMMON: Final = (Ping, Greet, Cancel, Withdraw, AskForHints, ListHosts)
 CLIENT: Final = ContextVar[str | None]("client", default=None)
 """The IP address that the current request came from."""
 
@@ -128,6 +139,9 @@ class BaseService(ABC):
             "trouble": self._node.unhealthy() or self._host.disk_full,
             "silent": self._host.upper.engine.silent_hosts(),
         }
+
+    async def _hosts(self) -> dict[str, str | None]:
+        return await self.guide.all_addresses(is_near=is_loopback(CLIENT.get() or ""))
 
     @contextmanager
     def _poll(self, seconds: float) -> Iterator[trio.CancelScope]:

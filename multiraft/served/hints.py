@@ -152,6 +152,17 @@ class Guide:
                 return None
         return address
 
+    async def all_addresses(self, *, is_near: bool) -> dict[str, str | None]:
+        """`address_of` each host of the cluster, by its name."""
+        others = {row.address for row in self.router.table.hosts.values()}
+        others = others.union(self._peers() if self._peers else ()) - {self.host.address}
+        async with trio.open_nursery() as nursery:
+            for each in others:
+                if not self.host.is_silent(each) and self._addresses.get(each, (None,))[0] is None:
+                    nursery.start_soon(self._ask, each, trio.current_time())
+        found = {each: self.address_of(each, is_near=is_near) for each in others}
+        return found | {self.host.address: self.own_address()}
+
     async def _ask(self, leader: str, now: float) -> None:
         address = None
         with trio.move_on_after(ASK_S), suppress(MultiraftError):  # an older host lacks the method

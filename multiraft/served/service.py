@@ -25,7 +25,7 @@ from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
 from multiraft.remote.driver import Job
 from multiraft.remote.link import QUIET_S
-from multiraft.remote.messages import Greet, Message, Ping
+from multiraft.remote.messages import Greet, ListHosts, Message, Ping
 from multiraft.served.base import CLIENT, COMMON, WAIT_BYTES, BaseService
 from multiraft.served.connection import TASK_BYTES
 from multiraft.served.hints import Guide
@@ -167,6 +167,8 @@ class ClusterService(BaseService):
                 }
             case Ping():
                 return None
+            case ListHosts():
+                return await self._hosts()
         raise TypeError(UNKNOWN_REQUEST)
 
     async def _propose_many(self, pairs: Sequence[Any]) -> list[Any]:

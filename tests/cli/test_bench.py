@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 import pytest
 import trio
@@ -12,14 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from multiraft.cli.lab.arrivals import Arrivals
-from multiraft.cli.lab.bench import _print_others
 from multiraft.cli.lab.bench_host import Counter
 from multiraft.cli.lab.hosts import balancing_moves
 from multiraft.cli.lab.loads import Load
-from multiraft.cli.lab.run import Plan, shares, summary
+from multiraft.cli.lab.run import shares
+from multiraft.cli.lab.text import print_others
 from multiraft.types import Entry
-
-PLAN = Plan(mode="write", hosts=2, groups=4, payload=16, inflight=8, seconds=2.0, warmup=0.0, settings={})
 
 
 @given(st.integers(1, 10_000), st.lists(st.integers(0, 1_000), min_size=1, max_size=9))
@@ -49,40 +47,6 @@ def test_moves_even_out_the_leaders(counts: list[int]) -> None:
     assert max(sizes) - min(sizes) <= 1
     moved = sum(map(len, moves))
     assert moved == sum(max(0, before - now) for before, now in zip(counts, sizes, strict=True))
-
-
-def report(operations: int, latencies_us: Sequence[int]) -> dict[str, object]:
-    return {
-        "seconds": 2.0,
-        "operations": operations,
-        "failures": 0,
-        "latencies_us": list(latencies_us),
-        "cpu_s": 1.0,
-        "syncs": 100,
-        "rss_bytes": 64 << 20,
-        "log_bytes": 128 << 20,
-        "counters": {},
-    }
-
-
-def test_summary_adds_up_the_hosts() -> None:
-    """Operations and CPU in all, percentages and memory host by host, percentiles over all."""
-    found = summary(PLAN, [report(1_000, range(1_000, 100_000, 1_000)), report(3_000, [500_000])])
-    assert found["operations"] == 4_000
-    assert found["per_second"] == 2_000
-    assert found["cpu_us_per_operation"] == 500
-    assert found["cpu_percent_per_host"] == [50.0, 50.0]
-    assert found["rss_mib_per_host"] == [64.0, 64.0]
-    assert found["log_mib_per_host"] == [128.0, 128.0]
-    assert found["fdatasync_per_second"] == 100
-    assert found["latency_ms"] == {"p50": 51.0, "p99": 500.0, "max": 500.0}
-
-
-def test_summary_without_operations_has_no_latency() -> None:
-    """Not a number that looks like a measurement."""
-    found = summary(PLAN, [report(0, []), report(0, [])])
-    assert found["cpu_us_per_operation"] is None
-    assert found["latency_ms"] == {"p50": None, "p99": None, "max": None}
 
 
 @pytest.mark.parametrize("payload", [b"", b"x" * 16])
@@ -131,7 +95,7 @@ async def test_all_that_are_overdue_start_together() -> None:
 
 def test_other_programs_are_told_of_below_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     """The worst moment counts; a little is always going on."""
-    _print_others([0.0, 0.1])
+    print_others([0.0, 0.1])
     assert capsys.readouterr().out == ""
-    _print_others([0.1, 1.26, 0.3])
+    print_others([0.1, 1.26, 0.3])
     assert "up to 1.3 processors" in capsys.readouterr().out

@@ -45,7 +45,9 @@ async def test_writes_are_bounded_counted_and_sampled(tmp_path: Path, rate: floa
         assert await group.propose(b"") == load.writes + 1 == await group.query(None)
     assert load.operations == load.writes <= before + INFLIGHT
     assert load.failures == 0
-    assert len(load.samples) == (load.writes if rate else pytest.approx(load.writes / SAMPLE_EVERY, rel=0.5))
+    assert load.latencies.total() == (
+        load.writes if rate else pytest.approx(load.writes / SAMPLE_EVERY, rel=0.5)
+    )
 
 
 async def test_refused_writes_back_off_and_return(tmp_path: Path, rate: float) -> None:
@@ -57,6 +59,8 @@ async def test_refused_writes_back_off_and_return(tmp_path: Path, rate: float) -
                 await trio.sleep(0.001)
             nursery.cancel_scope.cancel()
         assert load.failures <= INFLIGHT * (1 + (trio.current_time() - began) / BACKOFF_S)
+        assert load.latencies.total() <= load.writes, "a refusal is no latency sample"
+        assert load.measured()["errors"] == {"ProposalDropped": load.failures}
         assert load.writes <= await group.query(None)
 
 

@@ -19,8 +19,9 @@ from multiraft.cli.deadline import TookTooLong
 from multiraft.cli.lab.aging import Aging, age, quotas_of
 from multiraft.cli.lab.bench_host import Counter
 from multiraft.cli.lab.footprint import SAMPLES_MAX, watch_footprint
+from multiraft.cli.lab.plan import Plan
 from multiraft.cli.lab.report import FIGURES, read_report
-from multiraft.cli.lab.run import Plan, check_applied, prepare
+from multiraft.cli.lab.run import check_applied, prepare
 from multiraft.cli.lab.sweep import Writes
 from multiraft.cli.output import Progress
 from multiraft.cli.scratch import scratch_folder

@@ -25,7 +25,8 @@ from multiraft.cli.deadline import TookTooLong
 from multiraft.cli.demo import redis_door
 from multiraft.cli.demo.changes import Changes
 from multiraft.cli.demo.cluster import open_cluster
-from multiraft.cli.lab.run import Plan, start_load
+from multiraft.cli.lab.plan import Plan
+from multiraft.cli.lab.run import start_load
 from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
 from tests.cli.benchmarks import bench_until
 from tests.cli.helpers import ROOT, assert_one_clear_line, command_line, multiraft
@@ -41,6 +42,7 @@ KEYS = {
     "inflight",
     "seconds",
     "operations",
+    "failed",
     "per_second",
     "latency_ms",
     "cpu_us_per_operation",
@@ -49,6 +51,7 @@ KEYS = {
     "log_mib_per_host",
     "fdatasync_per_second",
 }
+IF_SLOW = {"rate_missed", "unfinished", "warnings"}
 
 
 def processes_in(folder: Path) -> list[int]:
@@ -125,7 +128,7 @@ def test_bench_starts_writes_at_random_moments(disk: Path, where: list[str]) -> 
     began = time.monotonic()
     load = ("--groups", 4, "--rate", 200, "--warmup", 0, *where, "--data-dir", disk)
     found = bench_until(lambda found: found["operations"] > 50, *load).last_object()
-    assert found.keys() == KEYS | {"rate"} | ({"forwarded"} if where else set())
+    assert found.keys() - IF_SLOW == KEYS | {"rate"} | ({"forwarded"} if where else set())
     assert found["operations"] < 2 * 200 * (time.monotonic() - began)
     assert found["latency_ms"]["p50"] > 0
 

@@ -118,6 +118,26 @@ def test_a_load_that_fails_says_why() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("where", ["--mode=write", "--mode=callback-write", "--served"])
+def test_refused_writes_are_reported_and_not_timed(tmp_path, where):
+    report = tmp_path / "refused.html"
+    load = "--machines", "tests.processes.workloads:Slow", "--hosts", 1, "--groups", 1, "--payload", 1000
+    load += "--rate", 500, "--warmup", 0, "--set", "max_uncommitted_bytes=8KiB", "--report", report, where
+    if where == "--served":  # a client waits instead, and repeats
+        load += "--inflight", 16
+    found = bench_until(lambda found: found["operations"], *load, seconds=1).last_object()
+    assert found["latency_ms"]["p50"] >= 200
+    assert found["rate_missed"]
+    page = report.read_text(encoding="utf-8")
+    assert "missed its rate" in page
+    if where != "--served":
+        assert found["failed"] == found["failed_by_kind"]["ProposalDropped"] > 0
+        assert sum(step["failed"] for step in found["failed_over_time"]) == found["failed"]
+        assert "Failures a second" in charts_of(page)
+        assert "<td>ProposalDropped</td>" in page
+
+
+@pytest.mark.slow
 def test_callback_writes_are_forwarded_at_a_rate_across_a_kill(tmp_path: Path) -> None:
     report = tmp_path / "callbacks.html"
     began = time.monotonic()
@@ -142,6 +162,27 @@ def test_callback_writes_are_forwarded_at_a_rate_across_a_kill(tmp_path: Path) -
         (["--kill-at", "1", "--hosts", "2"], "three hosts"),
         (["--kill-at", "8"], "away until 11 s"),
         (["--kill-at", "1", "--pause-at", "2"], "still away"),
+        (["--rate", "5,nan"], "not a rate"),
+        (["--mode", "idle", "--max-failures", "0"], "idle has none"),
+        (["--groups", "0"], "at least 1"),
+        (["--workload", "asyncio:sleep"], "--workload needs --connect or --served"),
+        (["--clients", "2"], "--clients needs"),
+        (["--token-file", "token"], "--token-file needs --connect"),
+        (["--served", "--workload", "operator:add"], "async def call(client, n)"),
+        (["--served", "--workload", "asyncio:sleep", "--ycsb", "A"], "--ycsb cannot be combined"),
+        (["--served", "--forwarded"], "--forwarded"),
+        (["--served", "--fit"], "--served"),
+        (["--served", "--set", "http=127.0.0.1:1"], "--set http"),
+        (["--served", "--clients", "4", "--inflight", "2"], "--inflight"),
+        (["--connect", "nowhere"], "host:port"),
+        (["--connect", "127.0.0.1:1", "--mode", "write"], "--connect takes --mode put"),
+        *(
+            (["--connect", "127.0.0.1:1", *option.split()], f"{option.split()[0]} needs hosts")
+            for option in (
+                *("--served", "--hosts 3", "--groups 1", "--age 1", "--kill-at 1", "--pause-at 1"),
+                *("--set tick_interval_s=1", "--data-dir d", "--machines a:b", "--forwarded"),
+            )
+        ),
     ],
 )
 def test_what_cannot_be_measured_is_refused(options: list[str], named: str) -> None:
@@ -183,7 +224,12 @@ def test_examples_of_the_page_are_accepted(line: str, monkeypatch: pytest.Monkey
         raise StartedError
 
     monkeypatch.setattr(bench, "run_async", start)
-    monkeypatch.setitem(sys.modules, "app", SimpleNamespace(machines=lambda _: None, payload=lambda _: b"1"))
+
+    async def call(client, n): ...
+
+    app = SimpleNamespace(machines=lambda _: None, payload=lambda _: b"1", call=call)
+    monkeypatch.setitem(sys.modules, "app", app)
+    monkeypatch.syspath_prepend(ROOT / "docs" / "examples")
     monkeypatch.setattr(bench, "read_report", lambda _: {})
     monkeypatch.setattr(bench, "check_place", lambda _: None)
     with pytest.raises(StartedError):

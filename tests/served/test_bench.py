@@ -77,7 +77,8 @@ def test_the_largest_size_that_kept_its_p99_counts(p99s, ends, found):
         (["--proposal", f"{OURS}:malformed", "--mode", "callback-write"], 1, "not a proposal"),
         (["--proposal", "builtins:str"], 2, "must return bytes"),
         (["--mode", "read"], 2, "need --mode write"),
-        (["--p99-ms", 5], 2, "--fit and --rate"),
+        (["--p99-ms", 5, "--fit"], 2, "with --fit also --rate"),
+        (["--machines", "multiraft.sqlite:Tenants"], 1, "add --served"),
     ],
 )
 def test_a_mistake_gets_one_error(tmp_path, flags, status, text):

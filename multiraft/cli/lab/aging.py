@@ -1,6 +1,6 @@
 """`--age`: writes before the measurement, so that it finds hosts in their steady state.
 
-`age` runs in the parent, and `Aging` in each host (bench_host.py).
+`age` runs in the parent, and `Aging` in each host (bench_host.py) or client (client.py).
 """
 
 from __future__ import annotations
@@ -9,10 +9,11 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
+import anyio
 import trio
 
 from multiraft.cli.deadline import TookTooLong
-from multiraft.cli.lab.hosts import Hosts
+from multiraft.cli.lab.hosts import Workers
 from multiraft.cli.lab.loads import BACKOFF_S, TRANSIENT
 from multiraft.cli.output import Progress, how_far
 from multiraft.database_errors import Abort
@@ -42,7 +43,7 @@ class Aging:
 
     async def run(self) -> None:
         """Raises: MultiraftError, unless another attempt may succeed."""
-        async with trio.open_nursery() as nursery:
+        async with anyio.create_task_group() as nursery:
             for _ in range(min(INFLIGHT_MAX, len(self._turns))):
                 nursery.start_soon(self._write_in_turn)
 
@@ -50,7 +51,7 @@ class Aging:
         while self._turns:
             write, left = self._turns.popleft()
             while not await self._attempt(write):  # noqa: ASYNC110 - a back-off
-                await trio.sleep(BACKOFF_S)
+                await anyio.sleep(BACKOFF_S)
             self.done += 1
             if left > 1:
                 self._turns.append((write, left - 1))
@@ -80,7 +81,7 @@ def quotas_of(writes: int, groups: int, led: Sequence[Sequence[int]]) -> list[li
 
 
 async def age(
-    hosts: Hosts, writes: int, groups: int, led: Sequence[Sequence[int]], stall_s: float, shown: Progress
+    hosts: Workers, writes: int, groups: int, led: Sequence[Sequence[int]], stall_s: float, shown: Progress
 ) -> None:
     """Have the hosts make `writes` in all, however long that takes.
 

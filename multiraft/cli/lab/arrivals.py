@@ -11,6 +11,7 @@ import ctypes
 import os
 import random
 import time
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -25,11 +26,16 @@ ABSOLUTE: Final = 1
 class Arrivals:
     """A Poisson process: moments that know nothing of each other, `rate` of them a second in the mean.
 
-    Uses timerfd_create(2) on Linux, and trio's coarser timers elsewhere. Close it.
+    Uses timerfd_create(2) on Linux, and the event loop's coarser timers elsewhere. Close it.
     """
 
-    def __init__(self, rate: float) -> None:
-        self._rate = rate
+    def __init__(
+        self,
+        rate: float,
+        sleep: Callable[[float], Awaitable[None]] = trio.sleep,
+        wait_readable: Callable[[int], Awaitable[None]] = trio.lowlevel.wait_readable,
+    ) -> None:
+        self._rate, self._sleep, self._wait_readable = rate, sleep, wait_readable
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._timer = self._libc.timerfd_create(CLOCK_MONOTONIC, NONBLOCK_CLOEXEC) if system.LINUX else -1
         if system.LINUX and self._timer < 0:
@@ -41,14 +47,14 @@ class Arrivals:
         """Return at the next moment, which is told; at once where it has passed already."""
         self.due += random.expovariate(self._rate)
         if not system.LINUX:
-            await trio.sleep(max(0.0, self.due - time.perf_counter()))
+            await self._sleep(max(0.0, self.due - time.perf_counter()))
         elif self.due > time.perf_counter():
             seconds = int(self.due)
             # struct itimerspec: the interval, none, and the first time.
             spec = (ctypes.c_long * 4)(0, 0, seconds, int((self.due - seconds) * 1e9))
             if self._libc.timerfd_settime(self._timer, ABSOLUTE, ctypes.byref(spec), None):
                 raise OSError(ctypes.get_errno(), "timerfd_settime")
-            await trio.lowlevel.wait_readable(self._timer)
+            await self._wait_readable(self._timer)
             os.read(self._timer, 8)
         return self.due
 

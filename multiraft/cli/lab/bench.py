@@ -1,59 +1,59 @@
-"""`multiraft bench`: how fast, how late, at what cost. The hosts are processes (bench_host.py).
+"""`multiraft bench`: how fast, how late, at what cost.
 
-Here are the options and what is printed; the package `lab` does the work.
+Here are the options. options.py makes plans of them, and text.py prints the results.
 """
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from math import isfinite
 from typing import Any
 
+import attrs
 import click
-from click.core import ParameterSource
 
+from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.interrupt import run_async
-from multiraft.cli.lab.bench_config import TRANSACTION_MODES, host_config
-from multiraft.cli.lab.faults import Faults
+from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.fit import COLUMNS, rows
 from multiraft.cli.lab.fit import fit as find_fit
 from multiraft.cli.lab.fit_page import fit_words
+from multiraft.cli.lab.limits import Limits
+from multiraft.cli.lab.options import check_fits_fit, is_given, plans_of
+from multiraft.cli.lab.plan import Plan
 from multiraft.cli.lab.report import check_place, document_of, read_report, write_report
-from multiraft.cli.lab.run import Plan
-from multiraft.cli.lab.sweep import SWEPT, Numbers, Workloads, Writes, measure_all
-from multiraft.cli.lab.ycsb import MODE
-from multiraft.cli.output import print_facts, print_json, print_table, progress
+from multiraft.cli.lab.sweep import Numbers, Point, Rates, Workloads, Writes, measure_all
+from multiraft.cli.lab.text import named, print_others, print_results
+from multiraft.cli.lab.words import highest_rate_words
+from multiraft.cli.output import print_json, print_table, progress
 from multiraft.cli.settings import settings_option
-from multiraft.compiled import BUILD
-from multiraft.counts import count
+from multiraft.logs import tell
 
-RECORD_BYTES = 1000
-"""Size of YCSB's records: ten fields of a hundred bytes."""
 MODES = ("write", "callback-write", "read", "lease-read", "mixed", "idle", *TRANSACTION_MODES)
-FIT_TAKES = (
-    "fit",
-    "hosts",
-    "groups",
-    "age",
-    "seconds",
-    "settings",
-    "report",
-    "compare",
-    "data_dir",
-    "as_json",
-)
-FIT_LOAD_TAKES = ("rate", "p99_ms", "payload", "inflight", "warmup", "forwarded")
-OTHERS_MATTER = 0.2
-"""Processors taken by other programs above which a line says so."""
 
 
 @click.command("bench")
+@click.option("--connect", metavar="HOST:PORT,...", help="Load a running cluster at these HTTP addresses.")
+@click.option(
+    "--served", is_flag=True, help="Start hosts as `multiraft serve` does, and load them as clients do."
+)
+@click.option(
+    "--workload",
+    metavar="MODULE:NAME",
+    help="With --connect or --served: your `async def call(client, n)`. Replaces --mode.",
+)
+@click.option(
+    "--clients",
+    type=click.IntRange(1, 256),
+    default=1,
+    show_default=True,
+    help="With --connect or --served: number of client processes.",
+)
 @click.option(
     "--hosts", type=click.IntRange(1, 99), default=3, show_default=True, help="Number of host processes."
 )
 @click.option(
-    "--groups", type=Numbers(1), default="48", show_default=True, help="Number of groups, each on all hosts."
+    "--groups", type=Numbers(0), default="48", show_default=True, help="Number of groups, each on all hosts."
 )
 @click.option(
     "--payload",
@@ -71,7 +71,7 @@ OTHERS_MATTER = 0.2
 )
 @click.option(
     "--rate",
-    type=click.FloatRange(0, min_open=True),
+    type=Rates(),
     help="Open-loop load: operations per second, at random intervals. Default: closed loop.",
 )
 @click.option("--machines", metavar="MODULE:NAME", help="Your state machine factory, as for open_cluster.")
@@ -101,7 +101,9 @@ OTHERS_MATTER = 0.2
     default=0,
     help="First make this many writes in total, such as 10M, to measure hosts in their steady state.",
 )
-@click.option("--mode", type=click.Choice(MODES), default="write", show_default=True)
+@click.option(
+    "--mode", type=click.Choice(MODES), default="write", help="Default: write; with --connect, put."
+)
 @click.option(
     "--ycsb",
     type=Workloads(),
@@ -136,8 +138,9 @@ OTHERS_MATTER = 0.2
 @click.option(
     "--p99-ms",
     type=click.FloatRange(0, min_open=True),
-    help="With --fit and --rate: the p99 latency to keep.",
+    help="Exit with 1 if the p99 latency is higher. With --fit and --rate: the p99 latency to keep.",
 )
+@click.option("--max-failures", type=click.IntRange(0), help="Exit with 1 if more operations fail in a run.")
 @click.option("--report", metavar="FILE.html", help="Write a self-contained HTML report with charts.")
 @click.option(
     "--compare",
@@ -150,6 +153,15 @@ OTHERS_MATTER = 0.2
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object as the last line.")
 @settings_option
+@click.option(
+    "--token-file",
+    envvar="MULTIRAFT_TOKEN_FILE",
+    metavar="FILE",
+    help="With --connect: file that contains kv.http_token.",
+)
+@click.option("--cert", metavar="FILE", help="With --connect: client certificate for mutual TLS (PEM).")
+@click.option("--key", metavar="FILE", help="Private key of the client certificate (PEM).")
+@click.option("--ca", metavar="FILE", help="CA that issued the hosts' certificates (PEM).")
 @click.option("--detail", is_flag=True, hidden=True, help="Add each host's counters to the JSON.")
 def command(
     runs: int,
@@ -160,38 +172,48 @@ def command(
     detail: bool,
     fit: bool,
     p99_ms: float | None,
+    max_failures: int | None,
     **asked: Any,
-) -> None:
-    """Measure throughput, latency, CPU and memory on this machine.
+) -> int:
+    """Measure throughput, latency, failures, CPU and memory.
 
-    Each host is a process with real sockets, files and fdatasync. Operations start inside the host that leads
-    the group. With --rate they start on schedule even if earlier ones are pending, and latency counts from
-    the scheduled time. CPU is given in percent of one core.
+    To size a service, use --connect or --served: their load goes through the ordinary client. With --connect,
+    built-in loads write only under a prefix of their own, and delete it at the end.
+
+    Otherwise this measures the engine alone, and operations start inside the host that leads the group. Each
+    host is a process with real sockets, files and fdatasync.
+
+    With --rate, operations start on schedule even if earlier ones are pending, and latency counts from the
+    scheduled time. Failed operations are counted, and are not in the latencies. CPU is in percent of a core.
 
     Mode write awaits Group.propose in a task per write in flight. Mode callback-write uses
     Group.start_proposal, without those tasks.
 
-    With --ycsb, clients inside each host use the key-value store. Records have 1,000 bytes unless --payload
-    is set.
+    --ycsb uses the key-value store. Records have 1,000 bytes unless --payload is set.
 
     Three modes also use the store: put writes single keys, transfer changes two keys of different ranges
-    atomically, and hot-key reads and increments one key in a transaction. In these modes the host of
-    --kill-at runs clients too.
+    atomically, and hot-key reads and increments one key in a transaction. From inside, the host of
+    --kill-at makes these calls too.
 
-    --groups, --payload and --inflight accept lists, such as --groups 10,100,1000.
+    --groups, --payload, --inflight and --rate accept lists, such as --groups 10,100,1000.
 
     \b
+      multiraft bench --connect 127.0.0.1:8001 --mode put --rate 2000 --report real.html
+      multiraft bench --connect 127.0.0.1:8001 --workload app:call --rate 500,1000,2000 --p99-ms 50
+      multiraft bench --served --machines app:machines --workload app:call --groups 5000 --kill-at 5
       multiraft bench --groups 1000 --seconds 10
       multiraft bench --groups 5000 --age 10M --rate 500
-      multiraft bench --rate 5000 --report report.html
       multiraft bench --machines app:machines --proposal app:payload --fit --rate 500 --p99-ms 50
     """
-    if p99_ms is not None and not (fit and asked["rate"] and isfinite(p99_ms)):
-        raise click.UsageError("--p99-ms needs a number, --fit and --rate")
+    if p99_ms is not None and not (isfinite(p99_ms) and (asked["rate"] or not fit)):
+        raise click.UsageError("--p99-ms needs a number, and with --fit also --rate")
+    limits = Limits(p99_ms, max_failures)
+    if limits and asked["mode"] == "idle":
+        raise click.UsageError("--p99-ms and --max-failures need operations; mode idle has none")
     if fit:
-        _check_fits_fit(is_loaded=p99_ms is not None)
+        check_fits_fit(is_loaded=p99_ms is not None)
         asked["mode"] = "idle" if p99_ms is None else "write"
-    plans = _plans(asked)
+    plans = plans_of(asked)
     if compare and not report:
         raise click.UsageError("--compare needs --report")
     earlier = [read_report(path) for path in compare]
@@ -199,104 +221,38 @@ def command(
         check_place(report)
     if fit:
         _fit(plans, p99_ms, report, earlier, data_dir, as_json=as_json)
-        return
+        return DONE
     points = run_async(lambda: measure_all(plans, runs, data_dir))
-    if report:
-        write_report(report, document_of(points, data_dir, None), earlier)
     results = [point.result() for point in points]
-    if detail:
-        for point, result in zip(points, results, strict=True):
+    for point, result in zip(points, results, strict=True):
+        if limits:
+            result["limits_exceeded"] = limits.exceeded(point)
+        if detail:
             result["counters_per_host"] = point.median["counters"]
+    verdict = _verdict(plans, points, limits)
+    if report:
+        write_report(report, document_of(points, results, data_dir) | verdict, earlier)
     if as_json:
-        print_json(results[0] if len(results) == 1 else {"sweep": results})
-    elif len(results) == 1:
-        _print(results[0], points[0].median["others"])
+        for text in named(points, results, "warnings"):
+            tell(f"multiraft: warning: {text}")
+        print_json(results[0] if len(plans) == 1 else {"sweep": results, **verdict})
     else:
-        _print_sweep(plans, results)
-        _print_others(run["others"] for point in points for run in point.runs)
-    if report and not as_json:
-        print(f"report: {report}")
+        print_results(points, results)
+        if "highest_rate" in verdict:
+            print(f"{highest_rate_words(verdict)}.")
+        if report:
+            print(f"report: {report}", flush=True)
+    errors = [*named(points, results, "errors"), *named(points, results, "limits_exceeded")]
+    for text in errors:
+        tell(f"multiraft: error: {text}")
+    return FAILED if errors else DONE
 
 
-def _plans(asked: dict[str, Any]) -> list[Plan]:
-    """What is to be measured: a plan for each combination of values. Raises: UsageError, ConfigError."""
-    modes = _modes(asked)
-    _load_code(asked, modes)
-    faults = Faults(asked.pop("kill_at"), asked.pop("pause_at"), asked.pop("away"))
-    values = itertools.product(modes, *(asked.pop(name) for name in SWEPT))
-    names = ("mode", *SWEPT)
-    plans = [Plan(**asked, **dict(zip(names, each, strict=True)), faults=faults) for each in values]
-    wanted = plans[0]
-    if wanted.mode == "idle" and (wanted.rate or wanted.forwarded):
-        raise click.UsageError("--rate and --forwarded need operations; mode idle has none")
-    if wanted.forwarded and wanted.hosts == 1:
-        raise click.UsageError("--forwarded needs more than one host")
-    if faults and (wanted.mode == "idle" or wanted.hosts < 3):
-        raise click.UsageError("--kill-at and --pause-at need operations and at least three hosts")
-    if fault := faults.fault_in(wanted.seconds):
-        raise click.UsageError(fault)
-    host_config("checked", wanted.mode, wanted.settings)  # before anything is started
-    return plans
-
-
-def _modes(asked: dict[str, Any]) -> list[str]:
-    """The modes to measure, checked against the other options. Raises: UsageError."""
-    workloads, mode = asked.pop("ycsb"), asked.pop("mode")
-    if not workloads and mode in TRANSACTION_MODES:
-        if asked["forwarded"] or asked["records"] < max(asked["groups"]):
-            raise click.UsageError(f"--mode {mode} needs as many --records as groups, and no --forwarded")
-        return [mode]
-    if not workloads:
-        if _is_given("records"):
-            raise click.UsageError("--records needs --ycsb")
-        asked["records"] = 0
-        return [mode]
-    if _is_given("mode") or asked["forwarded"]:
-        raise click.UsageError("--ycsb cannot be combined with --mode or --forwarded")
-    if not _is_given("payload"):
-        asked["payload"] = (RECORD_BYTES,)
-    if asked["records"] < max(asked["groups"]):
-        raise click.UsageError("--records must be at least the number of groups")
-    return [f"{MODE}{each}" for each in workloads]
-
-
-def _load_code(asked: dict[str, Any], modes: Sequence[str]) -> None:
-    """Try the application's code before any host starts. Raises: UsageError, ConfigError."""
-    machines, proposal = asked.pop("machines"), asked.pop("proposal")
-    if machines is None and proposal is None:
-        return
-    from multiraft.cli.lab.machine_host import payload_of
-    from multiraft.engine.host.factory import load_factory
-    from multiraft.runtime.application import load_callable
-
-    if modes[0] not in ("write", "callback-write", "idle"):
-        raise click.UsageError("--machines and --proposal need --mode write, callback-write or idle")
-    if machines is not None:
-        load_factory(machines, "--machines")
-    if proposal is not None:
-        if _is_given("payload"):
-            raise click.UsageError("--proposal cannot be combined with --payload")
-        asked["payload"] = (len(payload_of(load_callable(proposal, "--proposal"), 0)),)
-    asked["code"] = machines or "", proposal or ""
-
-
-def _is_given(name: str) -> bool:
-    return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
-
-
-def _check_fits_fit(*, is_loaded: bool) -> None:
-    """Raises: UsageError, for options that `--fit` would ignore."""
-    context = click.get_current_context()
-    for name, value in context.params.items():
-        option = f"--{name.replace('_', '-')}"
-        if name in (*FIT_TAKES, "machines", "proposal") or not _is_given(name):
-            continue
-        if name not in FIT_LOAD_TAKES:
-            raise click.UsageError(f"--fit cannot be combined with {option}")
-        if not is_loaded and not (name == "payload" and context.params["age"]):
-            raise click.UsageError(f"--fit cannot be combined with {option}, unless --p99-ms is given")
-        if isinstance(value, tuple) and len(value) > 1:
-            raise click.UsageError(f"--fit takes only one value of {option}")
+def _verdict(plans: Sequence[Plan], points: Sequence[Point], limits: Limits) -> dict[str, Any]:
+    """What the limits say of a list of rates."""
+    if not limits or len({plan.rate for plan in plans}) == 1:
+        return {}
+    return {"limits": attrs.asdict(limits), "highest_rate": limits.highest_rate(points)}
 
 
 def _fit(
@@ -309,7 +265,7 @@ def _fit(
     as_json: bool,
 ) -> None:
     """Measure how many groups fit, and say it."""
-    sizes = [plan.groups for plan in plans] if _is_given("groups") else []
+    sizes = [plan.groups for plan in plans] if is_given("groups") else []
 
     async def measure() -> dict[str, Any]:
         with progress() as shown:
@@ -317,7 +273,7 @@ def _fit(
 
     found = run_async(measure)
     if report:
-        write_report(report, document_of([], data_dir, found), earlier)
+        write_report(report, document_of([], [], data_dir, found), earlier)
     if as_json:
         print_json({name: value for name, value in found.items() if name != "footprint"})
         return
@@ -327,85 +283,6 @@ def _fit(
         rows(found["steps"]),
     )
     print("{}. {}".format(*fit_words(found)))
-    _print_others(step["others"] for step in found["steps"])
+    print_others(step["others"] for step in found["steps"])
     if report:
         print(f"report: {report}")
-
-
-def _print(result: dict[str, Any], others: float) -> None:
-    latency = result["latency_ms"]
-    facts: dict[str, object] = {
-        "build": BUILD,
-        "hosts, groups": f"{result['hosts']}, {result['groups']}",
-        **{name: result[name] for name in ("machines", "proposal") if name in result},
-        **({"aged by": count(result["age"], "write")} if "age" in result else {}),
-        "measured": f"{result['seconds']:.1f} s",
-    }
-    if result["mode"] != "idle":
-        if "rate" in result:
-            facts["started"] = f"{result['rate']:,g} per second, at random intervals"
-        facts |= {
-            "payload, in flight": f"{result['payload']} B, {result['inflight']}",
-            "operations": f"{result['operations']:,}",
-            "throughput": f"{result['per_second']:,.0f} operations/s",
-        }
-        if latency["p50"] is not None:
-            facts["latency"] = "p50 {p50} ms, p99 {p99} ms, max {max} ms".format_map(latency)
-        if result["cpu_us_per_operation"] is not None:
-            facts["CPU, all hosts"] = f"{result['cpu_us_per_operation']} µs per operation"
-    for name, taken in result.get("by_operation", {}).items():
-        facts[name] = f"{taken['operations']:,}, p50 {taken['p50_ms']} ms, p99 {taken['p99_ms']} ms"
-    facts |= {
-        "CPU per host": ", ".join(f"{each:g} %" for each in result["cpu_percent_per_host"]),
-        "memory per host": ", ".join(f"{each:g} MiB" for each in result["rss_mib_per_host"]),
-        "log per host": ", ".join(f"{each:g} MiB" for each in result["log_mib_per_host"]),
-        "fdatasync": f"{result['fdatasync_per_second']:,.0f}/s",
-    }
-    if "faults" in result:
-        events = [f"host {each['host']} {each['what']} at {each['at']:.1f} s" for each in result["faults"]]
-        facts["faults"] = ", ".join(events)
-    if "runs" in result:
-        spread = result["spread"]
-        name, unit = (
-            ("cpu_percent", "% of a core") if result["mode"] == "idle" else ("per_second", "operations/s")
-        )
-        low, high = spread[name]["low"], spread[name]["high"]
-        facts["the median run of"] = f"{len(result['runs'])}, which had {low:,.0f} to {high:,.0f} {unit}"
-    if others >= OTHERS_MATTER:
-        facts["other programs"] = f"{others:.1f} processors: stop them and measure again"
-    print_facts(f"multiraft bench --mode {result['mode']}", facts)
-
-
-def _print_others(taken: Iterable[float]) -> None:
-    """A warning below a table, if other programs were at work during one of its measurements."""
-    if (most := max(taken)) >= OTHERS_MATTER:
-        print(f"Other programs used up to {most:.1f} processors: stop them and measure again.")
-
-
-def _print_sweep(plans: Sequence[Plan], results: Sequence[dict[str, Any]]) -> None:
-    """A row for each plan."""
-    varied = [name for name in ("mode", *SWEPT) if len({getattr(plan, name) for plan in plans}) > 1]
-    columns = [
-        *varied,
-        "operations/s",
-        "p50 ms",
-        "p99 ms",
-        "µs per operation",
-        "CPU % per host",
-        "MiB per host",
-        "log MiB",
-    ]
-    rows = [
-        [
-            *(getattr(plan, name) for name in varied),
-            f"{result['per_second']:,.0f}",
-            result["latency_ms"]["p50"],
-            result["latency_ms"]["p99"],
-            result["cpu_us_per_operation"],
-            round(sum(result["cpu_percent_per_host"]) / plan.hosts, 1),
-            round(sum(result["rss_mib_per_host"]) / plan.hosts, 1),
-            round(sum(result["log_mib_per_host"]) / plan.hosts, 1),
-        ]
-        for plan, result in zip(plans, results, strict=True)
-    ]
-    print_table("multiraft bench", columns, rows)

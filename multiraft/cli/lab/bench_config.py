@@ -10,6 +10,10 @@ from multiraft.types import ReadMode
 
 TRANSACTION_MODES = ("put", "transfer", "hot-key")
 """Modes that run on the key-value store, as the YCSB workloads do."""
+WRITE_EVERY = {"write": 1, "mixed": 2, "read": 0, "lease-read": 0, "idle": 0}
+"""One of so many operations of a task is a write; 0: none."""
+WORKLOAD = "workload"
+"""The mode of a run with `--workload`."""
 
 
 def host_config(data_dir: str, mode: str, settings: Mapping[str, Any]) -> HostConfig:

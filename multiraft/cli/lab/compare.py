@@ -9,9 +9,31 @@ from typing import Any
 
 from multiraft.cli.lab.words import NAMES, plan_name, taken_by_others, with_unit
 
-COMPARED = ("per_second", "p50_ms", "p99_ms", "max_ms", "cpu_us_per_operation", "rss_mib", "log_mib")
+COMPARED = (
+    "per_second",
+    "failed",
+    "p50_ms",
+    "p99_ms",
+    "p999_ms",
+    "max_ms",
+    "cpu_us_per_operation",
+    "rss_mib",
+    "log_mib",
+)
 COMPARED_IDLE = ("cpu_percent", "rss_mib", "log_mib")
-PLAN = ("mode", "hosts", "groups", "payload", "inflight", "rate", "forwarded", "age")
+PLAN = (
+    "mode",
+    "hosts",
+    "groups",
+    "payload",
+    "inflight",
+    "rate",
+    "forwarded",
+    "age",
+    "target",
+    "workload",
+    "clients",
+)
 """What has to be the same for two results to be of the same plan."""
 CHANCE_MAX = 0.05
 """How often two reports of the same may be called different."""
@@ -30,7 +52,9 @@ def counterpart(
 
 
 def _differences(result: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
-    return [name for name in PLAN if result.get(name) != other.get(name)]
+    # A running cluster has the hosts and groups that it has: adding some is what the reports may be about.
+    found = ("hosts", "groups") if "connect" in result and "connect" in other else ()
+    return [name for name in PLAN if name not in found and result.get(name) != other.get(name)]
 
 
 def comparison(document: Mapping[str, Any], earlier: Sequence[Mapping[str, Any]]) -> str:

@@ -21,8 +21,11 @@ from multiraft.cli.children import ChildFailed
 from multiraft.cli.deadline import TookTooLong, deadline
 from multiraft.cli.lab.footprint import Footprint, watch_footprint
 from multiraft.cli.lab.hosts import Hosts
-from multiraft.cli.lab.run import Plan, age_hosts, check_applied, patience_s, start_load, summary
-from multiraft.cli.lab.watch import Processors, quantile_ms
+from multiraft.cli.lab.meter import quantile_ms, rounded_us
+from multiraft.cli.lab.plan import Plan
+from multiraft.cli.lab.results import latencies_of, summary
+from multiraft.cli.lab.run import age_hosts, check_applied, patience_s, start_load
+from multiraft.cli.lab.watch import Processors
 from multiraft.cli.output import Progress
 from multiraft.counts import count
 
@@ -197,9 +200,14 @@ class _Ladder:
             await trio.sleep(plan.seconds)
             results = await self._hosts.ask("stop")
         # An operation that has failed or is still waiting has no latency, and must not make p99 look good.
-        samples = [sample for each in results for sample in each["latencies_us"] + each["waiting_us"]]
-        samples += [round(plan.seconds * 1e6)] * sum(each["failures"] for each in results)
-        return {P99: quantile_ms(sorted(samples), 0.99), "per_second": summary(plan, results)["per_second"]}
+        found, latencies = summary(plan, results), latencies_of(results)
+        latencies.update(rounded_us(seconds) for each in results for seconds in each["waiting_s"])
+        latencies.update([rounded_us(plan.seconds)] * found["failed"])
+        return {
+            P99: quantile_ms(latencies, 0.99),
+            "per_second": found["per_second"],
+            "failed": found["failed"],
+        }
 
     async def _lose_one(self) -> float | None:
         """Seconds until the others lead all groups; None: without a majority they never will."""
@@ -302,6 +310,7 @@ COLUMNS = {
     "failover_s": "failover s",
     "restart_s": "restart s",
     "per_second": "operations/s",
+    "failed": "failed",
     P99: "p99 ms",
     "log_mib": "log MiB",
 }

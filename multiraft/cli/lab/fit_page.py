@@ -50,6 +50,7 @@ def fit_section(found: Mapping[str, Any], earlier: Sequence[Mapping[str, Any]]) 
     if "footprint" in found:
         charts += footprint_charts(found["footprint"])
     head = "".join(f"<th>{escape(limit['title'])}</th>" for limit in shown.values())
+    head += "<th>Failed operations</th>" * ("failed" in steps[0])
     body = "".join(f"<tr><td>{step['groups']:,}</td>{_cells(step, shown)}</tr>" for step in steps)
     return (
         f'<section><h2>By groups</h2><div class="charts">{"".join(charts)}</div><div class="scroll"><table>'
@@ -63,8 +64,9 @@ def _curve(steps: Sequence[Mapping[str, Any]], name: str) -> list[tuple[float, f
 
 def _cells(step: Mapping[str, Any], shown: Mapping[str, Mapping[str, Any]]) -> str:
     """Red where it is too much."""
-    return "".join(
+    cells = "".join(
         f'<td class="{"worse" if step[name] is not None and step[name] > limit["value"] else ""}">'
         f"{digits(step[name])}</td>"
         for name, limit in shown.items()
     )
+    return cells + (f"<td>{step['failed']:,}</td>" if "failed" in step else "")

@@ -6,21 +6,27 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from time import perf_counter
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 
-from multiraft.cli.lab.hosts import Hosts
+from multiraft.cli.children import Child
 from multiraft.cli.lab.watch import STEP_S_MIN, used
 
 SAMPLES_MAX = 240
 """At this number every second sample is dropped, and the interval doubles."""
 
 
+class LocalHosts(Protocol):
+    children: list[Child]
+
+    def data_dir(self, number: int) -> str: ...
+
+
 class Footprint:
     """Samples of hosts that have been started."""
 
-    def __init__(self, hosts: Hosts) -> None:
+    def __init__(self, hosts: LocalHosts) -> None:
         self._hosts = hosts
         self._began = perf_counter()
         self._step_s = STEP_S_MIN
@@ -65,7 +71,7 @@ class Footprint:
 
 
 @asynccontextmanager
-async def watch_footprint(hosts: Hosts) -> AsyncIterator[Footprint]:
+async def watch_footprint(hosts: LocalHosts) -> AsyncIterator[Footprint]:
     """Sample while the block runs."""
     footprint = Footprint(hosts)
     async with trio.open_nursery() as nursery:

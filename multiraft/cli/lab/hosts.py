@@ -20,11 +20,28 @@ SETTLED_LOOKS = 3
 """Looks in a row, a second apart, at which nothing may have changed before groups count as settled."""
 
 
-class Hosts:
+class Workers:
+    """Processes that carry out the same commands: hosts, or the clients that load them."""
+
+    def __init__(self) -> None:
+        self.children: list[Child] = []
+
+    async def ask(self, do: str, **arguments: object) -> list[dict[str, Any]]:
+        """Call a method of `Worker` at once on all hosts that were not killed. Returns their answers.
+
+        For work that they divide, each is told which `part` of how many `hosts` it is.
+        """
+        asked = [child for child in self.children if not child.was_killed]
+        for part, child in enumerate(asked):
+            await child.send({"do": do, "hosts": len(asked), "part": part, **arguments})
+        return [await child.receive() for child in asked]
+
+
+class Hosts(Workers):
     """Processes that run `bench_host.main`, with their data and logs in `folder`."""
 
     def __init__(self, folder: str, module: str, arguments: Sequence[str], first: Mapping[str, Any]) -> None:
-        self.children: list[Child] = []
+        super().__init__()
         self.addresses: list[str] = []
         self._folder, self._module, self._arguments, self._first = folder, module, arguments, first
 
@@ -57,16 +74,6 @@ class Hosts:
             await child.kill()
             raise
         return child
-
-    async def ask(self, do: str, **arguments: object) -> list[dict[str, Any]]:
-        """Call a method of `Worker` at once on all hosts that were not killed. Returns their answers.
-
-        For work that they divide, each is told which `part` of how many `hosts` it is.
-        """
-        asked = [child for child in self.children if not child.was_killed]
-        for part, child in enumerate(asked):
-            await child.send({"do": do, "hosts": len(asked), "part": part, **arguments})
-        return [await child.receive() for child in asked]
 
     async def make_groups(self, first: int, last: int, shown: Progress) -> None:
         """Some at a time: hosts that hold so many elections at once that they are late for them hold more."""

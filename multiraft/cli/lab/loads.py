@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from time import perf_counter
 
 import trio
 
 from multiraft.cli.lab.arrivals import Arrivals
-from multiraft.database_errors import Abort
+from multiraft.cli.lab.meter import Meter
+from multiraft.database_errors import Abort, Conflict
 from multiraft.engine.groups.group import Group
 from multiraft.errors import NoLeader, OutcomeUnknown, ProposalDropped
 
@@ -23,18 +24,14 @@ TRANSIENT = (NoLeader, OutcomeUnknown, ProposalDropped)
 BACKOFF_S = 0.01
 
 
-class Load:
+class Load(Meter):
     """Operations on groups in turn: in closed loops (`one`), or at random moments (`at_random`)."""
 
     def __init__(self, groups: Sequence[Group], write_every: int, payload: int) -> None:
-        self.operations = 0
+        super().__init__()
         self.writes = 0
         """Acknowledged ones."""
-        self.failures = 0
-        self.aborts = 0
-        """Proposals that the machine refused. They count neither as operations nor as failures."""
         self.last_abort: Abort | None = None
-        self.samples: list[float] = []
         self.waiting: set[float] = set()
         """When the operations of `at_random` were due that are still in flight."""
         self._turn: Iterator[Group] = itertools.cycle(groups)
@@ -57,8 +54,8 @@ class Load:
             await self._step(mixed)
         while True:
             started = perf_counter()
-            await self._step(mixed)
-            self.samples.append(perf_counter() - started)
+            if await self._step(mixed):
+                self.sample(perf_counter() - started)
             for _ in range(SAMPLE_EVERY - 1):
                 await self._step(mixed)
 
@@ -74,9 +71,9 @@ class Load:
 
         async def one(due: float) -> None:
             self.waiting.add(due)
-            await self._step(mixed)
+            if await self._step(mixed):
+                self.sample(perf_counter() - due)
             self.waiting.discard(due)
-            self.samples.append(perf_counter() - due)
             limit.release()
 
         with contextlib.closing(Arrivals(rate)) as arrivals:
@@ -93,7 +90,8 @@ class Load:
         self.aborts += 1
         self.last_abort = abort
 
-    async def _step(self, mixed: Iterator[bool] | None) -> None:
+    async def _step(self, mixed: Iterator[bool] | None) -> bool:
+        """Make one operation. Returns False if it has failed."""
         group = next(self._turn)
         try:
             if mixed is not None and next(mixed):
@@ -103,11 +101,52 @@ class Load:
                 await group.query(None)
         except Abort as abort:
             self.count_abort(abort)
-        except TRANSIENT:
-            self.failures += 1
+        except TRANSIENT as error:
+            self.count_failure(error)
             await trio.sleep(BACKOFF_S)
+            return False
         else:
             self.operations += 1
+        return True
+
+
+class StoreLoad(Load):
+    """Operations on the database (store_loads.py). Each is timed, to find the slowest."""
+
+    def __init__(self, operate: Callable[[], Awaitable[str | None]]) -> None:
+        super().__init__([], 0, 0)
+        self._operate, self._running, self._stopping = operate, 0, False
+
+    async def one(self, number: int) -> None:  # noqa: ARG002 - it only staggers samples
+        while True:
+            started = perf_counter()
+            if await self._step(None):
+                self.sample(perf_counter() - started)
+
+    async def _step(self, _: Iterator[bool] | None) -> bool:
+        if self._stopping:
+            await trio.sleep_forever()
+        self._running += 1
+        started = perf_counter()
+        try:
+            name = await self._operate()
+        except (Conflict, *TRANSIENT) as error:
+            self.count_failure(error)
+            await trio.sleep(BACKOFF_S)
+            return False
+        finally:
+            self._running -= 1
+        self.operations += 1
+        if name is not None:
+            self.sample_named(name, perf_counter() - started)
+        return True
+
+    async def finish(self) -> None:
+        """Wait for every client's last operation, so that one that starves shows in the latencies."""
+        self._stopping = True
+        while self._running:  # noqa: ASYNC110 - many tasks, once
+            await trio.sleep(0.01)
+        self.waiting.clear()  # those that were due meanwhile have not started
 
 
 class CallbackLoad(Load):
@@ -152,6 +191,7 @@ class CallbackLoad(Load):
             while True:
                 for slot in await self.free.take_all():
                     slot.started = await arrivals.wait_next()
+                    self.waiting.add(slot.started)
                     self._start(slot)
 
     def _start(self, slot: _Slot) -> None:
@@ -190,14 +230,18 @@ class _Slot:
             load.count_abort(error)
             self.release()
             return
-        load.failures += 1
+        load.count_failure(error)
+        if self.started is not None:
+            load.waiting.discard(self.started)
+            self.started = None
         if not isinstance(error, TRANSIENT):
             load.fatal = error
         load.failed.put(self)
 
     def release(self) -> None:
         if self.started is not None:
-            self._load.samples.append(perf_counter() - self.started)
+            self._load.sample(perf_counter() - self.started)
+            self._load.waiting.discard(self.started)
             self.started = None
         self._load.free.put(self)
 

@@ -49,22 +49,26 @@ def spin_us() -> float:
 
 
 @cache
-def machine(data_dir: str | None = None) -> dict[str, Any]:
+def machine(data_dir: str | None = None, *, with_disk: bool = True) -> dict[str, Any]:
     """This machine, the versions, and how fast its disk and processor are at this moment.
 
     Args:
         data_dir: A folder on the disk in question. Default: where temporary data goes.
+        with_disk: False leaves the disk out, for a machine that only runs clients.
     """
-    with scratch_folder("measure", data_dir) as folder:
-        syncs = sync_latencies_us(folder)
+    disk = {}
+    if with_disk:
+        with scratch_folder("measure", data_dir) as folder:
+            syncs = sync_latencies_us(folder)
+        disk["fdatasync_us_p50"] = round(syncs[len(syncs) // 2])
+        disk["fdatasync_us_p99"] = round(syncs[int(len(syncs) * 0.99)])
     return {
         "cpu": _cpu_model(),
         "cores": os.cpu_count(),
         "memory_gib": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30, 1),
         "kernel": platform.release(),
         "python": f"{platform.python_implementation()} {platform.python_version()} ({BUILD})",
-        "fdatasync_us_p50": round(syncs[len(syncs) // 2]),
-        "fdatasync_us_p99": round(syncs[int(len(syncs) * 0.99)]),
+        **disk,
         "spin_us": round(spin_us()),
     }
 

@@ -14,25 +14,16 @@ from typing import Any
 from multiraft.cli.lab.aging import Write
 from multiraft.cli.lab.bench_host import Worker, counters, main
 from multiraft.cli.lab.loads import Load
+from multiraft.cli.lab.user_code import payload_of
 from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.cluster.routing.moments import packed, wants_moments
 from multiraft.database_errors import Abort, unless_aborted
 from multiraft.engine.groups.group import Group
 from multiraft.engine.host.factory import load_factory, opened_factory
-from multiraft.errors import ConfigError, MultiraftError
+from multiraft.errors import MultiraftError
 from multiraft.runtime.application import load_callable
 from multiraft.transport.visits import raise_file_limit
 from multiraft.types import KeyRange
-
-
-def payload_of(proposal: Callable[[int], object], number: int) -> bytes:
-    try:
-        data = proposal(number)
-    except Exception as error:
-        raise ConfigError("--proposal", f"it raised {error!r} for {number}") from None
-    if not isinstance(data, bytes):
-        raise ConfigError("--proposal", f"it returned {data!r:.80} for {number}, and must return bytes")
-    return data
 
 
 class _Range:
@@ -114,7 +105,7 @@ class MachineWorker(Worker):
     async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
         for group in self._host.groups.values():
             group.check_running()
-        if (load := self._load) is not None and load.aborts and not load.writes:
+        if (load := self._load).aborts and not load.writes:
             raise MultiraftError(f"every proposal aborts: {load.last_abort}. Give others with --proposal")
         return await super().stop(request)
 

@@ -13,13 +13,14 @@ from multiraft.cli.lab.charts import Band, Line, bar_chart, line_chart
 from multiraft.cli.lab.compare import comparison, counterpart
 from multiraft.cli.lab.fit_page import fit_section, fit_words
 from multiraft.cli.lab.footprint_page import footprint_charts
-from multiraft.cli.lab.tables import table, workload_names, workloads
+from multiraft.cli.lab.tables import calls, failures, table, workload_names, workloads
 from multiraft.cli.lab.words import (
     NAMES,
     OPERATIONS,
     digits,
     explained,
     headline,
+    highest_rate_words,
     plan_name,
     taken_by_others,
     titled,
@@ -27,8 +28,22 @@ from multiraft.cli.lab.words import (
 from multiraft.counts import count
 
 Document = Mapping[str, Any]
-SWEPT = {"groups": "groups", "payload": "proposal bytes", "inflight": "operations outstanding"}
-TILES = ("per_second", "p50_ms", "p99_ms", "cpu_us_per_operation", "cpu_percent", "rss_mib")
+SWEPT = {
+    "groups": "groups",
+    "payload": "proposal bytes",
+    "inflight": "operations outstanding",
+    "rate": "requested rate",
+}
+TILES = (
+    "per_second",
+    "failed",
+    "p50_ms",
+    "p99_ms",
+    "p999_ms",
+    "cpu_us_per_operation",
+    "cpu_percent",
+    "rss_mib",
+)
 
 
 def page_of(document: Document, earlier: Sequence[Document], figures: str) -> str:
@@ -43,9 +58,10 @@ def page_of(document: Document, earlier: Sequence[Document], figures: str) -> st
     title, text = _first_words(document)
     parts = [
         _others(document),
+        _warnings(points),
         *([_tiles(points[0])] if len(points) == 1 else []),
         workloads(points),
-        *([_sweep(points)] if len(points) > 1 else []),
+        *([_sweep(points, document.get("limits", {}).get("p99_ms"))] if len(points) > 1 else []),
         *([fit_section(document["fit"], earlier)] if document["fit"] else []),
         *([comparison(document, earlier)] if earlier else []),
     ]
@@ -79,6 +95,11 @@ def _first_words(document: Document) -> tuple[str, str]:
     if len(points) == 1:
         return headline(points[0]), explained(points[0])
     many = f"{count(len(points), 'setting')} measured"
+    if "highest_rate" in document:
+        shown = next(
+            (each for each in points if each["result"]["rate"] == document["highest_rate"]), points[0]
+        )
+        return highest_rate_words(document), f"{many}. One of them: {explained(shown)}"
     if points[0]["result"]["mode"] == "idle":
         return headline(max(points, key=lambda point: point["result"]["groups"])), f"{many}."
     if len(names := workload_names(points)) > 1:
@@ -101,11 +122,26 @@ def _others(document: Document) -> str:
     )
 
 
+def _warnings(points: Sequence[Mapping[str, Any]]) -> str:
+    """Failures, missed rates and exceeded limits stand above the figures that they qualify."""
+    items = []
+    for point in points:
+        result = point["result"]
+        name = f"<strong>{escape(plan_name(result))}:</strong> " if len(points) > 1 else ""
+        texts = [
+            text for field in ("errors", "limits_exceeded", "warnings") for text in result.get(field, ())
+        ]
+        items += [f"<li>{name}{escape(text if name else text[0].upper() + text[1:])}.</li>" for text in texts]
+    return f'<ul class="warning">{"".join(items)}</ul>' if items else ""
+
+
 def _tiles(point: Mapping[str, Any]) -> str:
     several = len(point["runs"]) > 1
     tiles = []
     for name in TILES:
-        if name not in point["spread"] or (point["result"]["mode"] == "idle" and name == "per_second"):
+        if name not in point["spread"] or (
+            point["result"]["mode"] == "idle" and name in ("per_second", "failed")
+        ):
             continue
         figure = point["spread"][name]
         range_ = f"{digits(figure['low'])} to {digits(figure['high'])}" if several else "&nbsp;"
@@ -124,19 +160,29 @@ def _tiles(point: Mapping[str, Any]) -> str:
 # --- several settings ------------------------------------------------------------------------------
 
 
-def _sweep(points: Sequence[Mapping[str, Any]]) -> str:
+def _sweep(points: Sequence[Mapping[str, Any]], p99_ms: float | None) -> str:
     """Figures over what was varied, and all of them as a table."""
     idle = points[0]["result"]["mode"] == "idle"
     several = len(workload_names(points)) > 1
-    varied = [name for name in SWEPT if len({point["result"][name] for point in points}) > 1]
+    varied = [name for name in SWEPT if len({point["result"].get(name) for point in points}) > 1]
+    if "connect" in points[0]["result"]:  # its groups were not asked for
+        varied = [name for name in varied if name != "groups"]
     if several and not varied:
         return ""  # the table of workloads has it all
     varied = varied or ["groups"]
-    figures = (
+    figures: Sequence[str] = (
         ("cpu_percent", "rss_mib") if idle else ("per_second", "p50_ms", "p99_ms", "cpu_us_per_operation")
     )
     along = max(varied, key=lambda name: len({point["result"][name] for point in points}))
-    charts = [_over(points, along, [name for name in varied if name != along], figure) for figure in figures]
+    along = "rate" if "rate" in varied else along
+    rest = [name for name in varied if name != along]
+    if along == "rate":
+        charts = [_latency_over_load(points, rest, p99_ms)]
+        charts += [_over(points, along, rest, each) for each in ("per_second", "failed", "cpu_percent")]
+    else:
+        charts = [_over(points, along, rest, figure) for figure in figures]
+    if not idle:
+        figures = ("per_second", "failed", "p50_ms", "p99_ms", "p999_ms", "cpu_us_per_operation")
     columns = (
         ["Workload"] * several
         + [SWEPT[name].capitalize() for name in varied]
@@ -144,7 +190,7 @@ def _sweep(points: Sequence[Mapping[str, Any]]) -> str:
     )
     rows = [
         (workload_names([point]) if several else [])
-        + [f"{point['result'][name]:,}" for name in varied]
+        + [f"{point['result'][name]:,.10g}" for name in varied]
         + [_ranged(point, figure) for figure in (*figures, *(() if idle else ("rss_mib",)))]
         for point in points
     ]
@@ -153,7 +199,27 @@ def _sweep(points: Sequence[Mapping[str, Any]]) -> str:
     return f"<section><h2>By {names}</h2>{shown}</section>"
 
 
+def _latency_over_load(points: Sequence[Mapping[str, Any]], rest: Sequence[str], p99_ms: float | None) -> str:
+    """With other settings too, only the p99 of each combination."""
+    title, lines = "Latency over load, ms", _lines(points, "rate", rest, "p99_ms")
+    if len(lines) > 1:
+        title = "Latency over load, 99 %, ms"
+    else:
+        names = {"p50_ms": "median", "p99_ms": "99 %", "p999_ms": "99.9 %"}
+        lines = [
+            Line(name, _lines(points, "rate", rest, figure)[0].points, color, "dots")
+            for color, (figure, name) in enumerate(names.items())
+        ]
+    limit = None if p99_ms is None else (p99_ms, f"limit of the p99: {p99_ms:g} ms")
+    return line_chart(title, lines, x_name=SWEPT["rate"], log_x=True, log_y=True, limit=limit)
+
+
 def _over(points: Sequence[Mapping[str, Any]], along: str, rest: Sequence[str], figure: str) -> str:
+    log = all(point["result"][along] for point in points)  # there is no 0 on such an axis
+    return line_chart(titled(figure), _lines(points, along, rest, figure), x_name=SWEPT[along], log_x=log)
+
+
+def _lines(points: Sequence[Mapping[str, Any]], along: str, rest: Sequence[str], figure: str) -> list[Line]:
     """One figure over one setting; a curve for each combination of the others."""
     curves: dict[str, list[tuple[float, float | None]]] = {}
     for point in points:
@@ -162,13 +228,10 @@ def _over(points: Sequence[Mapping[str, Any]], along: str, rest: Sequence[str], 
         name = ", ".join(parts) or NAMES[figure][0]
         value = point["spread"].get(figure, {}).get("median")
         curves.setdefault(name, []).append((result[along], value))
-    lines = [
+    return [
         Line(name, sorted(curve, key=lambda each: each[0]), number % 6, "dots")
         for number, (name, curve) in enumerate(curves.items())
     ]
-    title = titled(figure)
-    log = all(point["result"][along] for point in points)  # there is no 0 on such an axis
-    return line_chart(title, lines, x_name=SWEPT[along], log_x=log)
 
 
 def _ranged(point: Mapping[str, Any], figure: str) -> str:
@@ -188,9 +251,10 @@ def _point(point: Mapping[str, Any], earlier: Sequence[Document], *, alone: bool
     run = point["runs"][point["median"]]
     old = [(each["name"], found) for each in earlier if (found := counterpart(point, each, alone=alone))]
     charts = [] if point["result"]["mode"] == "idle" else _load_charts(point, run, old)
-    charts += _processor_charts(run, _bands(run))
-    charts += footprint_charts(run["footprint"])
-    inner = f'{_faults(run)}<div class="charts">{"".join(charts)}</div>{_runs(point)}'
+    charts += _metric_charts(run) if "metrics" in run else _processor_charts(run, _bands(run))
+    charts += footprint_charts(run["footprint"]) if "footprint" in run else []
+    tables = failures(run["summary"]) + calls(run["summary"]) + _runs(point)
+    inner = f'{_faults(run)}<div class="charts">{"".join(charts)}</div>{tables}'
     if alone:
         return f"<section><h2>Over time</h2>{inner}</section>"
     name = escape(plan_name(point["result"]))
@@ -223,6 +287,12 @@ def _load_charts(
         line_chart(f"{what} a second", through, x_name="seconds", bands=bands),
         line_chart("Latency, ms", late, x_name="seconds", log_y=True, bands=bands),
     ]
+    if run["summary"]["failed"]:
+        width = load["t"][-1] / len(load["t"]) or 1
+        failed = [(at, round(each / width, 1)) for at, each in zip(load["t"], load["failed"], strict=True)]
+        charts.append(
+            line_chart("Failures a second", [Line("failures", failed, 4)], x_name="seconds", bands=bands)
+        )
     return [*charts, _histogram(run)] if run["histogram"]["counts"] else charts
 
 
@@ -260,6 +330,21 @@ def _processor_charts(run: Mapping[str, Any], bands: Sequence[Band]) -> list[str
         disk = [Line(f"host {host + 1}", of(seen["written_mib"][host]), host % 6) for host in hosts]
         charts.append(line_chart("Written to disk, MiB/s", disk, x_name="seconds", bands=bands))
     return charts
+
+
+def _metric_charts(run: Mapping[str, Any]) -> list[str]:
+    """Of the hosts whose metrics could be read."""
+    titles = {"cpu_percent": "CPU, % of a core", "rss_mib": "Memory, MiB", "leaders": "Groups led"}
+    return [
+        line_chart(
+            title,
+            [Line(host, curve, number % 6) for number, (host, curve) in enumerate(curves.items())],
+            x_name="seconds",
+            bands=_bands(run),
+        )
+        for name, title in titles.items()
+        if (curves := run["metrics"][name])
+    ]
 
 
 def _curve(load: Mapping[str, Any], name: str) -> list[tuple[float, float | None]]:
@@ -324,22 +409,31 @@ def _about(document: Document) -> str:
         "multiraft": escape(document["version"]),
         "Processor": f"{escape(machine['cpu'])}, {count(machine['cores'], 'core')}",
         "Memory": f"{machine['memory_gib']:g} GiB",
-        "Disk": "fdatasync of 4 KiB: median {fdatasync_us_p50:,} µs, 99 % {fdatasync_us_p99:,} µs".format_map(
-            machine
-        ),
         "System": f"Linux {escape(machine['kernel'])}, {escape(machine['python'])}",
     }
+    is_connected = bool(points) and "connect" in points[0]["result"]
+    if not is_connected:
+        facts["Disk"] = (
+            "fdatasync of 4 KiB: median {fdatasync_us_p50:,} µs, 99 % {fdatasync_us_p99:,} µs".format_map(
+                machine
+            )
+        )
     if points:
         result = points[0]["result"]
         facts["Measured for"] = f"{result['seconds']:.3g} s, {count(len(points[0]['runs']), 'run')}"
+    if points and not is_connected:
         taken = [run["others"] for point in points for run in point["runs"]]
         least = f"{min(taken):.1f} to " if len(taken) > 1 else ""
         facts["Other programs"] = f"{least}{max(taken):.1f} processors"
         settings = ", ".join(f"{name} = {value}" for name, value in points[0]["settings"].items())
         facts["Settings"] = escape(settings) or "defaults"
     rows = "".join(f"<div><dt>{name}</dt><dd>{value}</dd></div>" for name, value in facts.items())
-    return (
-        f'<section class="about"><h2>Measured with</h2><dl>{rows}</dl><p class="hint">Every host is a process'
-        " of its own, with real sockets between them and real files. All share this machine: on machines of"
-        " their own they have the processors for themselves, and a network between them.</p></section>"
+    hint = (
+        "This is the machine of the clients. CPU and memory of the hosts come from their metrics, and include"
+        " all other work of the cluster."
+        if is_connected
+        else "Every host is a process of its own, with real sockets between them and real files. All share"
+        " this machine: on machines of their own they have the processors for themselves, and a network"
+        " between them."
     )
+    return f'<section class="about"><h2>Measured with</h2><dl>{rows}</dl><p class="hint">{hint}</p></section>'

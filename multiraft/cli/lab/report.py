@@ -30,25 +30,30 @@ class NoReport(MultiraftError):
     """A file is not what `--report` writes, or there is no place for one."""
 
 
-def document_of(points: Sequence[Point], data_dir: str | None, fit: dict[str, Any] | None) -> dict[str, Any]:
+def document_of(
+    points: Sequence[Point],
+    results: Sequence[dict[str, Any]],
+    data_dir: str | None,
+    fit: dict[str, Any] | None = None,
+) -> dict[str, Any]:
     """All that a report says. Looks at the machine, which takes a second."""
     return {
         "format": FORMAT,
         "at": datetime.now().astimezone().isoformat(timespec="seconds"),
         "version": __version__,
         "command": shlex.join(["multiraft", *sys.argv[1:]]),
-        "machine": machine(data_dir),
+        "machine": machine(data_dir, with_disk=not any(point.plan.connect for point in points)),
         "points": [
             {
                 "settings": point.plan.settings,
-                "result": point.result(),
+                "result": {name: part for name, part in result.items() if name != "counters_per_host"},
                 "spread": point.spread(),
                 "median": point.runs.index(point.median),
                 "runs": [
                     {name: part for name, part in run.items() if name != "counters"} for run in point.runs
                 ],
             }
-            for point in points
+            for point, result in zip(points, results, strict=True)
         ],
         "fit": fit,
     }

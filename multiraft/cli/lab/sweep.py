@@ -6,33 +6,62 @@ import re
 import statistics
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
+from math import isnan
 from typing import Any
 
 import attrs
 import click
+import trio
 
-from multiraft.cli.lab.run import Plan, measure
+from multiraft.cli.lab.clients import measure_connected, measure_served
+from multiraft.cli.lab.connected import find_target
+from multiraft.cli.lab.plan import Plan
+from multiraft.cli.lab.run import measure
 from multiraft.cli.lab.ycsb import WORKLOADS
 from multiraft.cli.output import progress
 from multiraft.cli.settings import Size
+from multiraft.errors import MultiraftError
+from multiraft.runtime.exception_groups import ungrouped
 
 Record = dict[str, Any]
 """What `measure` returns."""
 
-SWEPT = ("groups", "payload", "inflight")
+SWEPT = ("groups", "payload", "inflight", "rate")
 
 FIGURES: Mapping[str, Callable[[Mapping[str, Any]], float | None]] = {
     "per_second": lambda summary: summary["per_second"],
+    "failed": lambda summary: summary["failed"],
     "p50_ms": lambda summary: summary["latency_ms"]["p50"],
     "p99_ms": lambda summary: summary["latency_ms"]["p99"],
+    "p999_ms": lambda summary: summary["latency_ms"].get("p999"),
     "max_ms": lambda summary: summary["latency_ms"]["max"],
     "cpu_us_per_operation": lambda summary: summary["cpu_us_per_operation"],
-    "cpu_percent": lambda summary: round(statistics.mean(summary["cpu_percent_per_host"]), 1),
-    "rss_mib": lambda summary: round(statistics.mean(summary["rss_mib_per_host"]), 1),
-    "log_mib": lambda summary: round(statistics.mean(summary["log_mib_per_host"]), 1),
+    "cpu_percent": lambda summary: _mean(summary["cpu_percent_per_host"]),
+    "rss_mib": lambda summary: _mean(summary["rss_mib_per_host"]),
+    "log_mib": lambda summary: _mean(summary["log_mib_per_host"]),
     "fdatasync_per_second": lambda summary: summary["fdatasync_per_second"],
 }
 """What is compared between runs; of hosts their mean."""
+
+
+def _mean(values: Sequence[float]) -> float | None:
+    """None: no host's metrics could be read."""
+    return round(statistics.mean(values), 1) if values else None
+
+
+class Rates(click.ParamType[tuple[float, ...]]):
+    """One positive number, or several with commas between."""
+
+    name = "RATE,..."
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not isinstance(value, str):
+            return value
+        parts: list[Any] = [*value.split(",")]
+        rates = [click.FloatRange(0, min_open=True)(part, param, ctx) for part in parts]
+        if any(map(isnan, rates)):
+            self.fail(f"{value!r} is not a rate", param, ctx)
+        return tuple(dict.fromkeys(rates))
 
 
 class Numbers(click.ParamType[tuple[int, ...]]):
@@ -117,18 +146,42 @@ class Point:
             summary["runs"] = [
                 {name: of(run["summary"]) for name, of in FIGURES.items()} for run in self.runs
             ]
+            for name in ("warnings", "errors"):  # the median run must not hide those of the others
+                runs = enumerate((run["summary"] for run in self.runs), 1)
+                if said := [f"run {number}: {text}" for number, run in runs for text in run.get(name, ())]:
+                    summary[name] = said
         return summary
 
 
 async def measure_all(plans: Sequence[Plan], runs: int, data_dir: str | None) -> list[Point]:
-    """Measure round by round, and not one plan after the other: a slow minute of the machine falls on all."""
+    """Measure round by round, and not one plan after the other: a slow minute of the machine falls on all.
+
+    If a running cluster fails meanwhile, this returns what it has. The last run's `errors` say why.
+    """
     points = [Point(plan) for plan in plans]
     total = len(points) * runs
     with progress() as shown:
+        target = await find_target(plans[0], shown) if plans[0].connect else None
+        last: Record | None = None
         for number in range(total):
             point = points[number % len(points)]
             numbered = shown.prefixed(f"run {number + 1} of {total}: " if total > 1 else "")
-            point.runs.append(await measure(point.plan, data_dir, numbered))
+            try:
+                with ungrouped():
+                    if target is not None:
+                        record = await measure_connected(point.plan, target, numbered)
+                    else:
+                        once = measure_served if point.plan.clients else measure
+                        record = await once(point.plan, data_dir, numbered)
+            except MultiraftError as error:
+                if target is None or last is None:
+                    raise
+                last["summary"]["errors"] = [f"the next run failed: {error}"]
+                break
+            await trio.lowlevel.checkpoint_if_cancelled()  # a signal may have come during the cleanup
+            point.runs.append(last := record)
+            if "errors" in record["summary"]:
+                break
             if total > 1:
                 numbered.done("measured")
-    return points
+    return [point for point in points if point.runs]

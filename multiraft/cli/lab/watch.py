@@ -16,6 +16,7 @@ import trio
 
 from multiraft.cli.children import Child
 from multiraft.cli.lab.machine import jiffies
+from multiraft.cli.lab.meter import Latencies, Tick, merged, quantile_ms
 from multiraft.runtime import system
 
 POINTS = 80
@@ -23,9 +24,6 @@ POINTS = 80
 STEP_S_MIN = 0.25
 BUCKETS_PER_DECADE = 10
 """Of the histogram of latencies, whose buckets grow by the same factor."""
-
-Tick = Sequence[float]
-"""perf_counter (all processes of a machine share it); operations since the load began, and samples."""
 
 
 def step_s(seconds: float) -> float:
@@ -46,13 +44,14 @@ class Look:
     busy_s: float
     """Of the whole machine."""
     own_s: float
-    """Of this process, which conducts."""
+    """Of this process, which conducts, and of its clients."""
 
 
 class Processors:
     """Looks at the hosts' processes from outside, so that one that stands still or dies is seen as well."""
 
-    def __init__(self, children: Sequence[Child]) -> None:
+    def __init__(self, children: Sequence[Child], clients: Sequence[Child] = ()) -> None:
+        self._clients = clients
         self._children = children  # the caller's list: whoever is started again takes the old one's place
         self._looks = [self._look()]
 
@@ -88,13 +87,14 @@ class Processors:
         ]
         found = [None if pid is None else used(pid) for pid in pids]
         own = resource.getrusage(resource.RUSAGE_SELF)
+        clients = filter(None, (used(each.process.pid) for each in self._clients))
         return Look(
             at=perf_counter(),
             cpu_s=[None if each is None else each[0] for each in found],
             rss_mib=[None if each is None else each[1] for each in found],
             written_mib=[None if pid is None else _written_mib(pid) for pid in pids],
             busy_s=jiffies()[0] / os.sysconf("SC_CLK_TCK"),
-            own_s=own.ru_utime + own.ru_stime,
+            own_s=own.ru_utime + own.ru_stime + sum(cpu_s for cpu_s, _ in clients),
         )
 
 
@@ -113,7 +113,7 @@ def _written_mib(pid: int) -> float | None:
     return int(fields["write_bytes"]) / 2**20 if fields else None
 
 
-def _since(first: float | None, last: float | None) -> float | None:
+def used_since(first: float | None, last: float | None) -> float | None:
     """What a host's process used between two looks; None: it was not there."""
     if last is None:
         return None
@@ -122,50 +122,48 @@ def _since(first: float | None, last: float | None) -> float | None:
 
 
 def _cpu_percent(before: Look, now: Look, host: int) -> float | None:
-    spent = _since(before.cpu_s[host], now.cpu_s[host])
+    spent = used_since(before.cpu_s[host], now.cpu_s[host])
     return None if spent is None else round(100 * spent / (now.at - before.at), 1)
 
 
 def _written(before: Look, now: Look, host: int) -> float | None:
-    written = _since(before.written_mib[host], now.written_mib[host])
+    written = used_since(before.written_mib[host], now.written_mib[host])
     return None if written is None else round(written / (now.at - before.at), 2)
 
 
 def others(before: Look, now: Look) -> float:
     """Processors that neither the hosts nor this process used; what a hypervisor took counts."""
-    ours = sum(_since(first, last) or 0.0 for first, last in zip(before.cpu_s, now.cpu_s, strict=True))
+    ours = sum(used_since(*pair) or 0.0 for pair in zip(before.cpu_s, now.cpu_s, strict=True))
     spent = now.busy_s - before.busy_s - ours - (now.own_s - before.own_s)
     return round(max(0.0, spent / max(now.at - before.at, 1e-9)), 2)
 
 
 def load_curves(results: Sequence[dict[str, Any]], start: float, step: float) -> dict[str, Any]:
-    """Operations a second and latencies over the window, of all hosts that started operations.
+    """Operations a second, failures and latencies over the window, of all processes.
 
     Args:
-        results: What the hosts said at the end: `ticks`, and `latencies_us` in the order they were taken.
+        results: What `Meter.measured` said in each.
         start: The beginning by perf_counter.
         step: Seconds of a point.
     """
-    loaded = [each for each in results if len(each["ticks"]) > 1]
-    if not loaded:
-        return {"t": [], "per_second": [], "p50": [], "p99": [], "max": []}
-    end = min(each["ticks"][-1][0] for each in loaded)
+    ticks = [[Tick(*tick) for tick in each["ticks"]] for each in results]
+    end = min(each[-1].at for each in ticks)
     count = max(1, round((end - start) / step))
     edges = [start + (end - start) * place / count for place in range(count + 1)]
-    done = [sum(_at(each["ticks"], edge) for each in loaded) for edge in edges]
-    found: list[list[int]] = [[] for _ in range(count)]
-    for each in loaded:
-        for before, now in zip(each["ticks"], each["ticks"][1:], strict=False):
-            middle = (before[0] + now[0]) / 2
-            place = min(count - 1, max(0, bisect_right(edges, middle) - 1))
-            found[place] += each["latencies_us"][int(before[2]) : int(now[2])]
+    done = [sum(_at(each, edge) for each in ticks) for edge in edges]
+    found, failed = [Latencies() for _ in range(count)], [0] * count
+    for own, result in zip(ticks, results, strict=True):
+        for (before, now), pairs in zip(itertools.pairwise(own), result["steps"], strict=True):
+            place = min(count - 1, max(0, bisect_right(edges, (before.at + now.at) / 2) - 1))
+            found[place].update(merged([pairs]))
+            failed[place] += now.failures - before.failures
     width = (end - start) / count
-    ordered = [sorted(samples) for samples in found]
     return {
         "t": [round(edge - start, 2) for edge in edges[1:]],
         "per_second": [round((after - before) / width, 1) for before, after in itertools.pairwise(done)],
+        "failed": failed,
         **{
-            name: [quantile_ms(samples, fraction) for samples in ordered]
+            name: [quantile_ms(latencies, fraction) for latencies in found]
             for name, fraction in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
         },
     }
@@ -173,29 +171,22 @@ def load_curves(results: Sequence[dict[str, Any]], start: float, step: float) ->
 
 def _at(ticks: Sequence[Tick], moment: float) -> float:
     """Operations done by then, on a line between the ticks around it."""
-    place = bisect_right(ticks, moment, key=lambda tick: tick[0])
+    place = bisect_right(ticks, moment, key=lambda tick: tick.at)
     if place == 0:
-        return ticks[0][1]
+        return ticks[0].operations
     if place == len(ticks):
-        return ticks[-1][1]
+        return ticks[-1].operations
     (before, done, _), (after, more, _) = ticks[place - 1], ticks[place]
     return done + (more - done) * (moment - before) / (after - before)
 
 
-def histogram(samples_us: Sequence[int]) -> dict[str, Any]:
+def histogram(latencies: Latencies) -> dict[str, Any]:
     """Samples by buckets: number n from 0 counts those from 10 ** ((first + n) / per_decade) µs on."""
-    if not samples_us:
+    if not latencies:
         return {"per_decade": BUCKETS_PER_DECADE, "first": 0, "counts": []}
-    places = [math.floor(math.log10(max(1, sample)) * BUCKETS_PER_DECADE) for sample in samples_us]
-    first = min(places)
-    counts = [0] * (max(places) - first + 1)
-    for place in places:
-        counts[place - first] += 1
+    places = {us: math.floor(math.log10(us) * BUCKETS_PER_DECADE) for us in latencies}
+    first = min(places.values())
+    counts = [0] * (max(places.values()) - first + 1)
+    for us, place in places.items():
+        counts[place - first] += latencies[us]
     return {"per_decade": BUCKETS_PER_DECADE, "first": first, "counts": counts}
-
-
-def quantile_ms(ascending_us: Sequence[int], fraction: float) -> float | None:
-    """Of sorted samples, in milliseconds; None if there are none."""
-    if not ascending_us:
-        return None
-    return round(ascending_us[min(len(ascending_us) - 1, int(len(ascending_us) * fraction))] / 1e3, 3)

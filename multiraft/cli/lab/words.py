@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from multiraft.cli.lab.bench_config import WORKLOAD
 from multiraft.cli.lab.ycsb import MODE, WORKLOADS
 from multiraft.counts import count
 
@@ -17,13 +18,16 @@ OPERATIONS = {
     "transfer": "transfers",
     "hot-key": "transactions on one key",
     "mixed": "operations",
+    WORKLOAD: "calls",
     **{f"{MODE}{name}": f"operations of YCSB {name}" for name in WORKLOADS},
 }
 
 NAMES: Mapping[str, tuple[str, str, int]] = {
     "per_second": ("Throughput", "/s", 1),
+    "failed": ("Failed", "operations", -1),
     "p50_ms": ("Latency, median", "ms", -1),
     "p99_ms": ("Latency, 99 %", "ms", -1),
+    "p999_ms": ("Latency, 99.9 %", "ms", -1),
     "max_ms": ("Latency, longest", "ms", -1),
     "cpu_us_per_operation": ("CPU per operation", "µs", -1),
     "cpu_percent": ("CPU per host", "% of a core", -1),
@@ -49,7 +53,7 @@ def digits(value: float | None) -> str:
     """Three significant digits, or all before the point."""
     if value is None:
         return "-"
-    if abs(value) >= 100 or value == 0:
+    if abs(value) >= 100 or value == 0 or isinstance(value, int):
         return f"{value:,.0f}"
     return f"{value:.1f}" if abs(value) >= 10 else f"{value:.2f}"
 
@@ -72,13 +76,45 @@ def headline(point: Mapping[str, Any]) -> str:
         cpu, memory = digits(spread["cpu_percent"]["median"]), digits(spread["rss_mib"]["median"])
         groups = count(result["groups"], "idle group")
         return f"{groups} cost {cpu} % of a core and {memory} MiB on each host"
-    return f"{digits(spread['per_second']['median'])} {OPERATIONS[result['mode']]} a second"
+    failed = f", and {result['failed']:,} failed" if result["failed"] else ""
+    return f"{digits(spread['per_second']['median'])} {OPERATIONS[result['mode']]} a second{failed}"
+
+
+def highest_rate_words(verdict: Mapping[str, Any]) -> str:
+    """`verdict` has the `limits` and the `highest_rate` that met them."""
+    p99_ms, failures = verdict["limits"]["p99_ms"], verdict["limits"]["max_failures"]
+    limits = [] if p99_ms is None else [f"a p99 of {p99_ms:g} ms"]
+    limits += [] if failures is None else [f"a limit of {count(failures, 'failure')}"]
+    if verdict["highest_rate"] is None:
+        return f"No rate met {' and '.join(limits)}"
+    return f"The highest rate that met {' and '.join(limits)} is {verdict['highest_rate']:,g} a second"
+
+
+def failure_periods(result: Mapping[str, Any]) -> str:
+    """When operations failed. Neighbouring steps are one period."""
+    periods: list[dict[str, float]] = []
+    for step in result["failed_over_time"]:
+        if periods and periods[-1]["to_s"] == step["from_s"]:
+            periods[-1] |= {"to_s": step["to_s"], "failed": periods[-1]["failed"] + step["failed"]}
+        else:
+            periods.append(dict(step))
+    return ", ".join("{failed:,} from {from_s:.1f} to {to_s:.1f} s".format_map(each) for each in periods)
 
 
 def explained(point: Mapping[str, Any]) -> str:
     """What stands behind the headline."""
     result, spread = point["result"], point["spread"]
     where = f"{count(result['hosts'], 'host')} on one machine, {count(result['groups'], 'group')}"
+    if "connect" in result:
+        where = f"A running cluster of {count(result['hosts'], 'host')} at {', '.join(result['connect'])}"
+    elif not result["groups"]:
+        where = f"{count(result['hosts'], 'host')} on one machine"
+    if "clients" in result:
+        where += (
+            f", {result.get('workload', 'load')} from {count(result['clients'], 'client')} over the network"
+        )
+    elif result["mode"] != "idle":
+        where += ", load from inside the hosts"
     if "age" in result:
         where += f", aged by {count(result['age'], 'write')}"
     if result["mode"] == "idle":
@@ -87,7 +123,7 @@ def explained(point: Mapping[str, Any]) -> str:
     if result["mode"].startswith(MODE):
         about = WORKLOADS[result["mode"].removeprefix(MODE)].about
         where += f", {count(result['records'], 'record')} of {count(result['payload'], 'byte')}, {about}"
-    if result["mode"] not in {"read", "lease-read", f"{MODE}C"}:
+    if result["mode"] not in {"read", "lease-read", f"{MODE}C", WORKLOAD}:
         durable = " A write counts once a majority of the hosts has it on disk (fdatasync)."
     waited = ""
     if "p50_ms" in spread:
@@ -101,7 +137,9 @@ def explained(point: Mapping[str, Any]) -> str:
 def plan_name(result: Mapping[str, Any]) -> str:
     """What tells a plan of a sweep from the others."""
     workload = [f"YCSB {result['mode'].removeprefix(MODE)}"] if result["mode"].startswith(MODE) else []
-    parts = [*workload, count(result["groups"], "group")]
+    parts = [*workload, *([f"{result['rate']:,g} a second"] if "rate" in result else [])]
+    parts += [count(result["groups"], "group")] if result["groups"] else []
     if result["mode"] != "idle":
-        parts += [count(result["payload"], "byte"), f"{result['inflight']:,} in flight"]
+        parts += [] if "workload" in result else [count(result["payload"], "byte")]
+        parts.append(f"{result['inflight']:,} in flight")
     return ", ".join(parts)

@@ -33,7 +33,7 @@ from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
-from multiraft.remote.messages import Greet, Message, Ping
+from multiraft.remote.messages import Greet, ListHosts, Message, Ping
 from multiraft.remote.wire import POLL_S
 from multiraft.runtime.shares import slots
 from multiraft.served.base import COMMON, WAIT_BYTES, BaseService
@@ -163,6 +163,8 @@ class Service(BaseService):
                 return await self._hold(owner, name)
             case Ping():
                 return None
+            case ListHosts():
+                return await self._hosts()
             case Greet():
                 return await self._hello() | {"current": self._backend.peers.current, "peeks": True}
             case requests.Read([call]):  # a stale one
