@@ -23,6 +23,7 @@ QUICK = {
     "aging": ("--age", "200000", "--seconds", "10"),
     "etcd": ("--seconds", "3"),
     "rate": (),
+    "served": (),
     "overload": (),
     "scaleout": ("--hosts", "3", "12"),
     "transactions": (),

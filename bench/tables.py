@@ -209,6 +209,19 @@ def rate(lines: Sequence[Line]) -> str:
     )
 
 
+def served(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "groups, load: source",
+        "{groups:,}, {load}: {source}",
+        per_second="writes/s",
+        p50_ms="p50, ms",
+        p99_ms="p99, ms",
+        cpu_us="CPU-µs, all hosts",
+        rss_mib="memory of a host, MiB",
+    )
+
+
 def overload(lines: Sequence[Line]) -> str:
     p50 = digits(max(line["figures"]["p50_ms"]["median"] for line in lines))
     return f"![Goodput](plots/overload.svg)\n\nAt every load, half of the results took at most {p50} ms."
@@ -313,6 +326,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "aging": aging,
     "etcd": etcd,
     "rate": rate,
+    "served": served,
     "overload": overload,
     "scaleout": scaleout,
     "transactions": transactions,

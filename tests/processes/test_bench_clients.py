@@ -143,9 +143,7 @@ def test_a_wrong_address_token_or_kind_of_cluster_is_one_clear_line(tmp_path):
         start_all([machines], *TALLY)
         start_all([other])
         secure = "--connect", f"{nobody},{guarded.http}", *tls
-        until(
-            lambda: multiraft("get", "k", "--host", guarded.http, *tls, "--token-file", token, "--json").out
-        )
+        until(lambda: multiraft("put", "k", "v", "--host", guarded.http, *tls, "--token-file", token).out)
         for options, words in (
             (("--connect", nobody), "cannot connect"),
             (("--connect", other.listen), "http address"),

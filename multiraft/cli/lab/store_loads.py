@@ -49,7 +49,7 @@ async def total_of(run: Callable[[A], Awaitable[int | None]], arguments: Iterabl
 
 
 def _is_embedded(db: AnyDatabase) -> bool:
-    """Inside a host, a load calls the functions of the HTTP and Redis front ends. Clients are not served those."""
+    """Inside a host, a load calls the functions of the Redis front end, which clients are not served."""
     return hasattr(db, "cluster")
 
 
