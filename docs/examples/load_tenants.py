@@ -1,10 +1,11 @@
-"""A load test of SQL tenants. Each is created at its first call, so let the warm-up last until all exist.
+"""A load test of SQL tenants. Four in five calls read.
 
 multiraft bench --served --machines multiraft.sqlite:Tenants --workload load_tenants:call --rate 200,500
 
 On a running cluster, the tenants stay afterwards: remove them with `Tenant.drop`.
 """
 
+import asyncio
 import random
 import uuid
 
@@ -14,16 +15,18 @@ from multiraft.sqlite import Tenant
 TENANTS = 50
 SCRIPTS = ["CREATE TABLE notes (id INTEGER PRIMARY KEY, body TEXT NOT NULL)"]
 
-ready: set[str] = set()
+
+async def call_setup(client: aio.ClusterClient) -> None:
+    async def create(number: int) -> None:
+        db = Tenant(client, f"load-test-{number}")
+        await db.create()
+        await db.migrate(SCRIPTS)
+
+    await asyncio.gather(*map(create, range(TENANTS)))
 
 
 async def call(client: aio.ClusterClient, n: int) -> str:
-    db = Tenant(client, f"load-test-{n % TENANTS}")
-    if db.name not in ready:
-        await db.create()  # both are safe to repeat, also from several clients at once
-        await db.migrate(SCRIPTS)
-        ready.add(db.name)
-        return "create"
+    db = Tenant(client, f"load-test-{random.randrange(TENANTS)}")
     if random.random() < 0.2:
         await db.execute("INSERT INTO notes (body) VALUES (?)", [f"note {n}"], idempotency_key=uuid.uuid4())
         return "insert"

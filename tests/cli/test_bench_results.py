@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 from collections import Counter
 
 import attrs
@@ -93,14 +94,14 @@ def test_a_meter_is_bounded_whatever_a_workload_returns_and_raises():
     meter = Meter()
     for number in range(1, 20_000):
         meter.sample(number / 1e4)
-        meter.sample_named(f"{number:<1000}", 0.001)
+        meter.sample_named(f"\udc80{number:x<1000}", 0.001)
         meter.count_failure(type(f"Error{number % 100}", (Exception,), {})("x" * 1000))
     found = meter.measured()
     assert len(found["steps"][0]) < 3000
     assert len(found["named"]) == len(found["errors"]) == NAMES_MAX + 1
     assert found["named"][OTHER] == [(1000, 19_999 - NAMES_MAX)]
     assert sum(found["errors"].values()) == 19_999
-    assert len(str(found)) < 100_000
+    assert len(json.dumps(found, ensure_ascii=False).encode()) < 100_000
 
 
 def point(*results, rate=None):

@@ -37,15 +37,13 @@ def database_with_data(folder, count):
         yield hosts, db
 
 
-def set_journal(path):
-    os.environ["JOURNAL"] = str(path)
+def set_variables(variables):
+    os.environ.update(variables)
 
 
-def start_bench(folder, *options):
+def start_bench(folder, *options, **variables):
     arguments = "bench", "--json", "--warmup", 0, *options
-    return Command(
-        arguments, folder / "errors", partial(set_journal, folder / "journal"), str(folder / "out")
-    )
+    return Command(arguments, folder / "errors", partial(set_variables, variables), str(folder / "out"))
 
 
 def test_built_in_loads_pass_their_checks_and_leave_the_data_as_it_was(tmp_path):
@@ -67,7 +65,7 @@ async def test_no_prefix_begins_as_a_key_of_the_application_does(tmp_path):
             await db.put_many({bytes([byte, 1]): b"" for byte in (0, 1, *b"uv", *range(0xF0, 0x100))})
             keyspace = await choose_keyspace(db, [b"a", b"u", b"user:5", b"w", b"\xf0"])
     plain = min(keyspace.prefixes, key=len)
-    assert keyspace.prefixes == [b"\x02" + plain, plain, b"w" + plain]
+    assert keyspace.prefixes == [b"0" + plain, plain, b"\xb3" + plain]
 
 
 @pytest.mark.parametrize("load", ["--ycsb A --records 1000000", "--mode transfer"])
@@ -79,6 +77,45 @@ def test_ctrl_c_deletes_the_keys(tmp_path, load):
         command.signal(signal.SIGINT)
         assert command.wait(200) == 130, command.said(5)
         assert dict(db.scan()) == DATA
+
+
+def test_a_host_that_hangs_during_ctrl_c_applies_no_write_afterwards(tmp_path):
+    with database_with_data(tmp_path, 3) as (hosts, db):
+        addresses = ",".join(host.http for host in reversed(hosts))
+        command = start_bench(tmp_path, "--connect", addresses, "--inflight", 64, "--seconds", 600)
+        until(lambda: db.count() > 100)
+        hosts[-1].pause()
+        command.signal(signal.SIGINT)
+        assert command.wait(200) == 130, command.said(5)
+        hosts[-1].go_on()
+        with sync.connect([hosts[-1].http], direct=False) as through:
+            through.put_many(DATA)  # behind all that waited in its sockets
+            assert dict(through.scan()) == DATA
+
+
+def test_a_killed_host_and_the_workloads_own_count(tmp_path):
+    """One address is enough for the metrics of all hosts, and `n` does not repeat in a later run."""
+    journal, report = tmp_path / "journal", tmp_path / "report.html"
+    with database_with_data(tmp_path, 3) as (hosts, _):
+        options = "--workload", f"{OURS}:journalled", "--clients", 2, "--rate", "50,60", "--seconds", 3
+        options += "--connect", hosts[0].http, "--max-failures", 0, "--report", report
+        command = start_bench(tmp_path, *options, JOURNAL=str(journal), VICTIM=str(hosts[2].child.pid))
+        assert command.wait(200) == 130, command.said(5)
+        assert dict(db.scan()) == DATA
+
+
+def test_a_host_that_hangs_during_ctrl_c_applies_no_write_afterwards(tmp_path):
+    with database_with_data(tmp_path, 3) as (hosts, db):
+        addresses = ",".join(host.http for host in reversed(hosts))
+        command = start_bench(tmp_path, "--connect", addresses, "--inflight", 64, "--seconds", 600)
+        until(lambda: db.count() > 100)
+        hosts[-1].pause()
+        command.signal(signal.SIGINT)
+        assert command.wait(200) == 130, command.said(5)
+        hosts[-1].go_on()
+        with sync.connect([hosts[-1].http], direct=False) as through:
+            through.put_many(DATA)  # behind all that waited in its sockets
+            assert dict(through.scan()) == DATA
 
 
 def test_a_killed_host_and_the_workloads_own_count(tmp_path):
@@ -96,6 +133,7 @@ def test_a_killed_host_and_the_workloads_own_count(tmp_path):
         assert command.wait(200) == 1, command.said(5)
     found = json.loads((tmp_path / "out").read_text())
     runs, calls = found["sweep"], [line.split() for line in journal.read_text().splitlines()]
+    assert calls.pop(0) == ["setup"]
     assert len({n for n, _, _ in calls}) == len(calls)
     outcomes = Counter(outcome for _, outcome, _ in calls)
     assert sum(run["operations"] for run in runs) == outcomes.pop("ok")
@@ -104,7 +142,11 @@ def test_a_killed_host_and_the_workloads_own_count(tmp_path):
     assert max(run["latency_ms"]["max"] for run in runs) >= slowest_ms >= 1500
     assert runs[0]["by_operation"].keys() == {"even"}
     assert runs[0]["host_names"] == sorted(host.listen for host in hosts)
-    assert found["highest_rate"] is None
+    assert (found["highest_rate"], found["rates_not_met"]) == (None, [50, 60])
+    assert "(at workloads.py:" in runs[0]["failure_examples"]["KeyError"]
+    lost = [each["what"] for each in runs[1]["faults"] if each["host"] == hosts[2].listen]
+    assert lost[-2:] == ["stopped answering", "still away"]
+    assert any(hosts[2].listen in each for each in runs[1]["warnings"])
     assert "--max-failures is 0" in (tmp_path / "errors").read_text()
     charts = charts_of(report.read_text(encoding="utf-8"))
     assert {"Latency over load, ms", "Failures a second", "Groups led", "Memory, MiB"} <= charts.keys()
@@ -114,9 +156,9 @@ def test_a_killed_host_and_the_workloads_own_count(tmp_path):
 @pytest.mark.timeout(400)
 def test_a_cluster_that_goes_down_still_gets_its_results(tmp_path):
     with database_with_data(tmp_path, 1) as ((host,), db):
-        command = start_bench(
-            tmp_path, "--connect", host.http, "--rate", 100, "--seconds", 3, "--inflight", 8
-        )
+        (token := tmp_path / "token").write_text("t" * 16)
+        options = "--rate", 100, "--seconds", 3, "--inflight", 8, "--token-file", token
+        command = start_bench(tmp_path, "--connect", host.http, *options)
         until(lambda: db.count() > len(DATA))
         host.kill()
         assert command.wait(300) == 1, command.said(5)
@@ -124,7 +166,7 @@ def test_a_cluster_that_goes_down_still_gets_its_results(tmp_path):
     assert found["failed"] == 8
     assert "the final check could not be made" in errors
     assert "keys of the load may remain" in errors
-    assert 'multiraft delete --prefix "$prefix"' in errors
+    assert f'multiraft delete --prefix "$prefix" --host {host.http} --token-file={token};' in errors
 
 
 def test_a_wrong_address_token_or_kind_of_cluster_is_one_clear_line(tmp_path):

@@ -37,6 +37,10 @@ def test_long_numbers_of_an_axis_end_in_the_chart() -> None:
     assert float(found[1]) + 3 * len("10,000") <= WIDTH
 
 
+def test_a_chart_of_zeros_has_an_axis_of_whole_numbers() -> None:
+    assert "e-" not in line_chart("Failed", [Line("", [(1, 0), (2, 0)])], x_name="rate")
+
+
 @pytest.mark.slow
 def test_runs_report_and_comparison(tmp_path: Path) -> None:
     """The median run with what all had; the page needs no other file; another report fits beside it."""
@@ -164,11 +168,11 @@ def test_callback_writes_are_forwarded_at_a_rate_across_a_kill(tmp_path: Path) -
         (["--kill-at", "1", "--pause-at", "2"], "still away"),
         (["--rate", "5,nan"], "not a rate"),
         (["--mode", "idle", "--max-failures", "0"], "idle has none"),
-        (["--groups", "0"], "at least 1"),
+        (["--groups", "0"], "needs a --workload"),
         (["--workload", "asyncio:sleep"], "--workload needs --connect or --served"),
         (["--clients", "2"], "--clients needs"),
         (["--token-file", "token"], "--token-file needs --connect"),
-        (["--served", "--workload", "operator:add"], "async def call(client, n)"),
+        (["--served", "--workload", "operator:add"], "async def add(client, n)"),
         (["--served", "--workload", "asyncio:sleep", "--ycsb", "A"], "--ycsb cannot be combined"),
         (["--served", "--forwarded"], "--forwarded"),
         (["--served", "--fit"], "--served"),

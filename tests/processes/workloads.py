@@ -2,10 +2,14 @@
 
 import asyncio
 import os
+import signal
 import time
+from contextlib import suppress
 
 from multiraft.cli.lab.bench_host import Counter
 from multiraft.ranges import function
+
+_has_started = []
 
 
 class Slow(Counter):
@@ -29,8 +33,17 @@ async def call_double(db, n):
     assert await db.call(double, b"%d" % n, n) == 2 * n
 
 
+async def journalled_setup(_db):
+    with open(os.environ["JOURNAL"], "a") as file:  # noqa: ASYNC230
+        file.write("setup\n")
+
+
 async def journalled(db, n):
-    """Fails now and then, and writes down what became of each call."""
+    """Fails now and then, and writes down what became of each call. The second run kills a host."""
+    if not _has_started and n > 1:
+        with suppress(ProcessLookupError):
+            os.kill(int(os.environ["VICTIM"]), signal.SIGKILL)
+    _has_started.append(True)
     began, outcome = time.perf_counter(), "ok"
     try:
         if n % 10 == 3:

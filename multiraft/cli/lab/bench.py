@@ -86,7 +86,7 @@ MODES = ("write", "callback-write", "read", "lease-read", "mixed", "idle", *TRAN
     type=click.FloatRange(0, min_open=True),
     default=10.0,
     show_default=True,
-    help="Duration of the measurement.",
+    help="Duration of the measurement. With --served, the default counts from the end of the last fault.",
 )
 @click.option(
     "--warmup",
@@ -252,7 +252,11 @@ def _verdict(plans: Sequence[Plan], points: Sequence[Point], limits: Limits) -> 
     """What the limits say of a list of rates."""
     if not limits or len({plan.rate for plan in plans}) == 1:
         return {}
-    return {"limits": attrs.asdict(limits), "highest_rate": limits.highest_rate(points)}
+    return {
+        "limits": attrs.asdict(limits),
+        "highest_rate": limits.highest_rate(points),
+        "rates_not_met": limits.rates_not_met(points),
+    }
 
 
 def _fit(

@@ -12,6 +12,8 @@ TRANSACTION_MODES = ("put", "transfer", "hot-key")
 """Modes that run on the key-value store, as the YCSB workloads do."""
 WRITE_EVERY = {"write": 1, "mixed": 2, "read": 0, "lease-read": 0, "idle": 0}
 """One of so many operations of a task is a write; 0: none."""
+OWN_SETTINGS = ("listen", "advertise", "http", "http_advertise", "data_dir", "http_tls")
+"""With `--served`, `--set` cannot change these: the clients would not reach the hosts."""
 WORKLOAD = "workload"
 """The mode of a run with `--workload`."""
 

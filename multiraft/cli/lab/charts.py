@@ -82,7 +82,7 @@ def scale_of(values: Sequence[float], start: float, end: float, *, log: bool, ze
             low, high = middle / 3.3, middle * 3.3
         return Scale(low * 0.93, high * 1.07, start, end, log=True)
     if zero:
-        step = nice_step(max(high, 1e-9) / TICKS)
+        step = nice_step(high / TICKS) if high > 0 else 1.0
         return Scale(0.0, max(step, math.ceil(high / step - 1e-9) * step), start, end)
     return Scale(low, high if high > low else low + 1, start, end)
 

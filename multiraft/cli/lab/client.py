@@ -33,15 +33,25 @@ class Client:
     def __init__(self, client: Any, told: Mapping[str, Any], selector: TimedSelector) -> None:
         self._calls, self._selector = calls_of(client, told), selector
         self._is_users = told["mode"] == WORKLOAD
-        self._load = ClientLoad(self._calls.operate, counts_aborts=told["mode"] in WRITE_EVERY)
-        self._aging = Aging()
+        self._load = ClientLoad(
+            self._calls.operate, counts_aborts=told["mode"] in WRITE_EVERY, is_users=self._is_users
+        )
+        self._aging, self._filling = Aging(), asyncio.Lock()
         self._background: asyncio.Task[None] | None = None
         """Aging, and later the ticks of the window."""
         self._marked_at = self._idle_s = 0.0
 
     async def fill(self, _: dict[str, Any]) -> dict[str, Any]:
-        await self._calls.fill()
+        async with self._filling:
+            await self._calls.fill()
         return {}
+
+    async def settle(self) -> bool:
+        """Stop writing. Returns whether no write can still be applied, such as by a host that hangs now."""
+        self._calls.is_leaving = True
+        async with self._filling:
+            await self._load.finish()
+        return self._load.has_settled
 
     async def age(self, request: dict[str, Any]) -> dict[str, Any]:
         self._aging = Aging(
@@ -103,11 +113,14 @@ async def serve(reply: Callable[[dict[str, Any]], None], selector: TimedSelector
     """Connect as the first line says, and then do what the other lines say."""
     loop, requests = asyncio.get_running_loop(), asyncio.Queue[dict[str, Any]]()
     lines = open(os.dup(0), "rb")  # noqa: ASYNC230, SIM115 - for the thread, as long as the process runs
+    client: Client | None = None
 
     def listen() -> None:
         """A thread, so that the process also ends while a workload blocks the event loop."""
         for line in lines:
             loop.call_soon_threadsafe(requests.put_nowait, json.loads(line))
+        if client is not None and told["settles"]:
+            os._exit(0 if asyncio.run_coroutine_threadsafe(client.settle(), loop).result() else 1)
         os._exit(0)
 
     threading.Thread(target=listen, name="parent", daemon=True).start()

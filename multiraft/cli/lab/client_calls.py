@@ -13,7 +13,8 @@ from multiraft.cli.lab.aging import Write
 from multiraft.cli.lab.bench_config import WORKLOAD, WRITE_EVERY
 from multiraft.cli.lab.keyspace import Keyspace
 from multiraft.cli.lab.store_loads import AgingKey, Records, store_load, total_of
-from multiraft.cli.lab.user_code import load_workload, payload_of
+from multiraft.cli.lab.user_code import load_setup, load_workload, payload_of, raised_at
+from multiraft.errors import MultiraftError
 from multiraft.runtime.application import load_callable
 
 
@@ -21,6 +22,8 @@ class Calls:
     """The operations of one client. `told` is the first line from the parent (clients.py)."""
 
     operate: Callable[[], Awaitable[object]]
+    is_leaving = False
+    """Ends `fill` early."""
 
     def __init__(self, client: Any, told: Mapping[str, Any]) -> None:
         self._client, self._payload = client, told["payload"]
@@ -49,6 +52,14 @@ class UserCalls(Calls):
         super().__init__(client, told)
         call = load_workload(told["workload"])
         self.operate = lambda: call(client, next(self.numbers))
+        self._setup = load_setup(told["workload"]) if told["part"] == told["first_number"] == 0 else None
+
+    async def fill(self) -> None:
+        try:
+            if self._setup is not None:
+                await self._setup(self._client)
+        except Exception as error:
+            raise MultiraftError(f"the setup raised {error!r} at {raised_at(error)}") from None
 
     def aging_write(self, _group: int, /) -> Write:
         return self.operate
@@ -66,7 +77,7 @@ class StoreCalls(Calls):
         self.operate = self._load.operate
 
     async def fill(self) -> None:
-        await self._load.fill()
+        await self._load.fill(lambda _: not self.is_leaving)
 
     def aging_write(self, group: int, /) -> Write:
         return AgingKey(self._client, self._starts[group - 1], self._payload).write
@@ -86,7 +97,8 @@ class MachineCalls(Calls):
         super().__init__(client, told)
         self._are_counters = not told["machines"]
         self._proposal = load_callable(told["proposal"], "--proposal") if told["proposal"] else None
-        self._data, self._turn = os.urandom(self._payload), itertools.cycle(self._starts)
+        self._data = os.urandom(self._payload)
+        self._write_turn, self._read_turn = itertools.cycle(self._starts), itertools.cycle(self._starts)
         every = WRITE_EVERY[told["mode"]]
         self._is_write = itertools.cycle([True] + [False] * (every - 1) if every else [False])
         self._writes = 0
@@ -94,10 +106,10 @@ class MachineCalls(Calls):
 
     async def _operate(self) -> None:
         if next(self._is_write):
-            await self._write(next(self._turn))
+            await self._write(next(self._write_turn))
             self._writes += 1
         else:
-            await self._client.query(next(self._turn), None)
+            await self._client.query(next(self._read_turn), None)
 
     async def _write(self, start: bytes) -> None:
         number = next(self.numbers)

@@ -12,7 +12,9 @@ from typing import Any, Final
 from multiraft.cli.lab.arrivals import Arrivals
 from multiraft.cli.lab.loads import BACKOFF_S
 from multiraft.cli.lab.meter import Meter
+from multiraft.cli.lab.user_code import raised_at
 from multiraft.database_errors import Abort
+from multiraft.errors import OutcomeUnknown
 from multiraft.remote.settings import ATTEMPT_S, TIMEOUT_S
 
 FINISH_S: Final = ATTEMPT_S + TIMEOUT_S
@@ -48,15 +50,20 @@ class ClientLoad(Meter):
     Args:
         operate: If it returns a string, the call is also counted by that name.
         counts_aborts: An `Abort` is an outcome like a result, and no failure.
+        is_users: It is the user's code, so errors are given with their lines.
     """
 
-    def __init__(self, operate: Callable[[], Awaitable[object]], *, counts_aborts: bool = False) -> None:
+    def __init__(
+        self, operate: Callable[[], Awaitable[object]], *, counts_aborts: bool = False, is_users: bool = False
+    ) -> None:
         super().__init__()
-        self._operate, self._counts_aborts = operate, counts_aborts
+        self._operate, self._counts_aborts, self._is_users = operate, counts_aborts, is_users
         self.last_abort: Abort | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._arriving: asyncio.Task[None] | None = None
         self._is_stopping = self._has_given_up = False
+        self.has_settled = True
+        """False once `finish` has left a write that may still be applied."""
 
     def start(self, inflight: int, rate: float) -> None:
         """Keep `inflight` operations in flight, or start `rate` per second with at most so many in flight."""
@@ -78,6 +85,15 @@ class ClientLoad(Meter):
         for task in self._tasks:
             self.count_failure(Unfinished(f"no outcome within {patience_s:g} s after the end of the run"))
             task.cancel()
+
+    def count_failure(self, error: BaseException) -> None:
+        super().count_failure(error)
+        if self._is_stopping and isinstance(error, (OutcomeUnknown, Unfinished)):
+            self.has_settled = False
+
+    def describe(self, error: BaseException) -> str:
+        text = super().describe(error)
+        return f"{text} (at {place})".lstrip() if self._is_users and (place := raised_at(error)) else text
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self._tasks.add(task := asyncio.create_task(work))

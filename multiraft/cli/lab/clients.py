@@ -10,8 +10,9 @@ from typing import Any, Final
 import attrs
 import trio
 
-from multiraft.cli.children import start_child, stop_all
+from multiraft.cli.children import STOP_TIMEOUT_S, start_child, stop_all
 from multiraft.cli.deadline import TookTooLong, deadline
+from multiraft.cli.interrupt import cleaning_up
 from multiraft.cli.lab.aging import age
 from multiraft.cli.lab.client_load import FINISH_S
 from multiraft.cli.lab.connected import deleting_keys
@@ -61,7 +62,7 @@ async def measure_connected(plan: Plan, target: Target, shown: Progress) -> dict
     async with AsyncExitStack() as stack:
         if plan.is_on_store:
             # Entered before the clients and so left after them: they must not write behind the deletion.
-            await stack.enter_async_context(deleting_keys(target, problems, shown))
+            await stack.enter_async_context(deleting_keys(target, plan.credentials, problems, shown))
         clients = await stack.enter_async_context(_open_clients(plan, target, shown))
         found = await _measure(plan, target, clients, None, lambda _: nullcontext(), shown)
     found["summary"]["connect"] = [*target.addresses, *target.spares]
@@ -89,6 +90,7 @@ async def _open_clients(plan: Plan, target: Target, shown: Progress) -> AsyncIte
         "prefixes": [each.hex() for each in target.keyspace.prefixes],
         "first_number": target.next_number,
         "parts": plan.clients,
+        "settles": (settles := bool(plan.connect) and plan.is_on_store),
     }
     clients = Workers()
     try:
@@ -107,9 +109,30 @@ async def _open_clients(plan: Plan, target: Target, shown: Progress) -> AsyncIte
             if plan.records:
                 shown.say(f"loading {count(plan.records, 'record')}")
                 await clients.ask("fill")
+        if plan.workload:  # its setup may take any time
+            shown.say("setting up the workload")
+            await clients.ask("fill")
         yield clients
     finally:
+        if settles:
+            shown.say("waiting for the last writes; Ctrl-C leaves them")
+            await _let_settle(clients)
+            target.may_get_late_writes |= any(child.process.returncode != 0 for child in clients.children)
         await stop_all(clients.children)
+
+
+async def _let_settle(clients: Workers) -> None:
+    """Ask them to end. Each does so with status 0 once none of its writes is in flight or in doubt."""
+    with cleaning_up(), trio.move_on_after(FINISH_S + STOP_TIMEOUT_S):
+        processes = [child.process for child in clients.children]
+        for process in processes:
+            assert process.stdin is not None
+            await process.stdin.aclose()
+        for process in processes:
+            assert process.stdout is not None
+            async for _ in process.stdout:
+                pass  # a reply that nobody reads would block it
+            await process.wait()
 
 
 async def _measure(
@@ -128,6 +151,8 @@ async def _measure(
             await _start_load(plan, clients)
             await watch_load(plan.warmup, "warming up", clients.children, shown)
         await scraper.look()
+        if hosts is None:
+            shown.done(f"measuring for {plan.seconds:g} s")  # for a user who is about to stop a host
         await clients.ask("mark", step_s=step)
         start, processors = perf_counter(), hosts and Processors(hosts.children, clients.children)
         if not plan.warmup:  # after the mark, so that every operation counts
@@ -156,8 +181,10 @@ async def _measure(
         hosts.check_running()
     found = summary(plan, results, [*usage.values()])
     found |= {"host_names": [*usage], "leaders_per_host": [round(each["leading"]) for each in usage.values()]}
-    if warning := scraper.warning():
-        found["warnings"] = [warning]
+    if warnings := scraper.warnings():
+        found["warnings"] = warnings
+    if hosts is None:
+        events = scraper.outages(start)
     if error := await _check(plan, clients, shown):
         found["errors"] = [f"the final check could not be made: {error}"]
     record = record_of(found, results, start, step, events)

@@ -17,6 +17,7 @@ COMPARED = (
     "p999_ms",
     "max_ms",
     "cpu_us_per_operation",
+    "cpu_percent_max",
     "rss_mib",
     "log_mib",
 )
@@ -47,6 +48,10 @@ def counterpart(
     for each in found:
         if not _differences(point["result"], each["result"]):
             return each
+    if "target" in (result := point["result"]) and "rate" in result:  # as a deployment beside its sizing
+        same = [each for each in found if not {"mode", "rate"} & {*_differences(result, each["result"])}]
+        if len(same) == 1:
+            return same[0]
     same_mode = len(found) == 1 and found[0]["result"]["mode"] == point["result"]["mode"]
     return found[0] if alone and same_mode else None
 
@@ -121,7 +126,7 @@ def _change(name: str, point: Mapping[str, Any], found: Mapping[str, Any], sure:
     """Per cent, coloured where it is more than the runs differ among themselves."""
     now, old = point["spread"][name], found["spread"][name]
     if not old["median"]:
-        return "<td></td>"
+        return '<td class="even">new</td>' if now["median"] else "<td></td>"
     change = now["median"] / old["median"] - 1
     chance = now["low"] <= old["high"] and old["low"] <= now["high"]
     better = NAMES[name][2] * change
@@ -151,12 +156,15 @@ def _notes(document: Mapping[str, Any], earlier: Mapping[str, Any], *, alone: bo
         for each in _differences(point["result"], found["result"]):
             then, now = (_said(result.get(each)) for result in (found["result"], point["result"]))
             notes.append(f"{name}: not the same load: {each} was {then}, and is {now}.")
+        read = [len(each["result"].get("host_names", ())) for each in (found, point)]
+        if all(read) and read[0] != read[1]:
+            notes.append(f"{name}: CPU and memory were those of {read[0]} hosts, and are those of {read[1]}.")
         if found["settings"] != point["settings"]:
             notes.append(f"{name}: other settings of the hosts: {found['settings'] or 'defaults'}.")
         if (doubt := _doubt(document, earlier, point, found)) is not None:
             notes.append(f"{name}: nothing is called better or worse: {doubt}.")
     if any(found for _, found in matched):
-        notes.append("Grey: within run-to-run noise.")
+        notes.append("Grey: not shown to be more than run-to-run noise.")
     return list(dict.fromkeys(notes))
 
 

@@ -42,8 +42,6 @@ PROBE_S: Final = 6.0
 """For an address to show what it is."""
 TIMEOUT_S: Final = 10.0
 """Of the client that prepares and deletes the keys."""
-LATE_WRITES_S: Final = 1.0
-"""After its client has gone, a write that was in flight may take this long to be applied."""
 
 
 @attrs.frozen
@@ -169,7 +167,8 @@ async def choose_keyspace(db: ranges.Database, boundaries: Sequence[bytes]) -> K
     prefixes = [prefix]
 
     async def add_unused(first_bytes: Sequence[int]) -> None:
-        for byte in first_bytes:
+        middle = len(first_bytes) // 2  # an application would rather use the lowest and highest bytes next
+        for byte in (*first_bytes[middle:], *first_bytes[:middle]):
             start, end = bytes([byte]), bytes([byte + 1]) if byte < 0xFF else None
             if not [pair async for pair in db.scan(start, end, limit=1)]:
                 prefixes.append(start + prefix)
@@ -187,16 +186,15 @@ def _described(target: Target) -> str:
     return f"writing to {len(prefixes):,} of {count:,} ranges, under the prefix {plain.decode()}{also}"
 
 
-async def delete_all(db: ranges.Database, keyspace: Keyspace) -> int:
-    """Returns how many keys there were."""
-    deleted = 0
+async def delete_all(db: ranges.Database, keyspace: Keyspace) -> None:
     for span in keyspace.spans():  # one at a time: each keeps many batches in flight
-        deleted += await db.delete_range(*span)
-    return deleted
+        await db.delete_range(*span)
 
 
 @asynccontextmanager
-async def deleting_keys(target: Target, problems: list[str], shown: Progress) -> AsyncIterator[None]:
+async def deleting_keys(
+    target: Target, credentials: Sequence[str], problems: list[str], shown: Progress
+) -> AsyncIterator[None]:
     """Delete the keys of a built-in load after the block, however that ends. Its clients must have gone.
 
     If some may remain, `problems` says so; after an error or a signal, standard error does.
@@ -211,17 +209,16 @@ async def deleting_keys(target: Target, problems: list[str], shown: Progress) ->
         with cleaning_up():
             try:
                 async with _database(target) as db:
-                    await trio.sleep(0 if has_finished else LATE_WRITES_S)
-                    while await delete_all(db, target.keyspace):
-                        pass  # a second pass finds writes that were in flight during the first
-                reason = None
+                    await delete_all(db, target.keyspace)
+                reason = "a host may still apply some of its writes" if target.may_get_late_writes else None
             except MultiraftError as error:
                 reason = str(error)
         if reason is not None:
             words = " ".join(shlex.quote(_escaped(each)) for each in target.keyspace.prefixes)
+            options = shlex.join(["--host", target.addresses[0], *credentials])
             problem = (
                 f"keys of the load may remain ({reason}). To delete them, run: for prefix in {words}; "
-                f'do multiraft delete --prefix "$prefix" --host {target.addresses[0]}; done'
+                f'do multiraft delete --prefix "$prefix" {options}; done'
             )
             if has_finished and trio.current_effective_deadline() > -float("inf"):
                 problems.append(problem)

@@ -65,8 +65,10 @@ async def inflict(
         if what == "killed":
             await children[-1].kill()
             await trio.sleep(faults.away_s)
+            restarted_at = round(trio.current_time() - start, 2)
             await start_again()
             note("back")
+            events[-1]["restarted_at"] = restarted_at
             continue
         process = children[-1].process
         process.send_signal(signal.SIGSTOP)

@@ -54,7 +54,10 @@ class Limits:
         reached = run["per_second"] * run["seconds"] + run.get("aborted", 0) + allowed
         return "rate" in run and has_missed(run["rate"] * run["seconds"], reached)
 
+    def rates_not_met(self, points: Sequence[Point]) -> list[float]:
+        return sorted({point.plan.rate or 0.0 for point in points if self.exceeded(point)})
+
     def highest_rate(self, points: Sequence[Point]) -> float | None:
         """Of those at which all plans have passed."""
-        failing = {point.plan.rate for point in points if self.exceeded(point)}
-        return max({point.plan.rate or 0.0 for point in points} - failing, default=None)
+        rates = {point.plan.rate or 0.0 for point in points}
+        return max(rates.difference(self.rates_not_met(points)), default=None)

@@ -111,17 +111,11 @@ class Load(Meter):
 
 
 class StoreLoad(Load):
-    """Operations on the database (store_loads.py). Each is timed, to find the slowest."""
+    """Operations on the database (store_loads.py)."""
 
     def __init__(self, operate: Callable[[], Awaitable[str | None]]) -> None:
         super().__init__([], 0, 0)
         self._operate, self._running, self._stopping = operate, 0, False
-
-    async def one(self, number: int) -> None:  # noqa: ARG002 - it only staggers samples
-        while True:
-            started = perf_counter()
-            if await self._step(None):
-                self.sample(perf_counter() - started)
 
     async def _step(self, _: Iterator[bool] | None) -> bool:
         if self._stopping:
@@ -140,6 +134,16 @@ class StoreLoad(Load):
         if name is not None:
             self.sample_named(name, perf_counter() - started)
         return True
+
+
+class TransactionLoad(StoreLoad):
+    """Times each operation, to find the slowest."""
+
+    async def one(self, number: int) -> None:  # noqa: ARG002 - it only staggers samples
+        while True:
+            started = perf_counter()
+            if await self._step(None):
+                self.sample(perf_counter() - started)
 
     async def finish(self) -> None:
         """Wait for every client's last operation, so that one that starves shows in the latencies."""

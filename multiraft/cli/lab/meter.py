@@ -20,9 +20,14 @@ Latencies = Counter[int]
 
 def rounded_us(seconds: float) -> int:
     """Microseconds with three significant digits. It rounds up, so that no latency looks better."""
-    us = max(1, ceil(seconds * 1e6))
-    unit = 1 if us < 1000 else 10 ** (len(str(us)) - 3)
-    return -(-us // unit) * unit
+    us, unit = seconds * 1e6, 1
+    while us > 1000 * unit:
+        unit *= 10
+    return ceil(us / unit) * unit or 1
+
+
+def _printable(text: str) -> str:
+    return " ".join(text[:TEXT_MAX].encode(errors="replace").decode().split())
 
 
 def merged(parts: Iterable[Iterable[Sequence[int]]]) -> Latencies:
@@ -84,7 +89,7 @@ class Meter:
     def sample_named(self, name: str, seconds: float) -> None:
         """For the results by name only."""
         if (latencies := self._named.get(name)) is None:
-            name = name[:TEXT_MAX] if len(self._named) < NAMES_MAX else OTHER
+            name = _printable(name) if len(self._named) < NAMES_MAX else OTHER
             latencies = self._named.setdefault(name, Latencies())
         latencies[rounded_us(seconds)] += 1
 
@@ -92,8 +97,11 @@ class Meter:
         self.failures += 1
         if (kind := type(error).__name__) not in self._errors:
             kind = kind if len(self._errors) < NAMES_MAX else OTHER
-            self._examples[kind] = " ".join(str(error)[:TEXT_MAX].split())
+            self._examples[kind] = self.describe(error)
         self._errors[kind] += 1
+
+    def describe(self, error: BaseException) -> str:
+        return _printable(str(error))
 
     def tick(self) -> None:
         """End a step of the curves over time."""

@@ -10,12 +10,11 @@ import click
 from click.core import ParameterSource
 
 from multiraft.cli.admin import open_api
-from multiraft.cli.lab.bench_config import TRANSACTION_MODES, WORKLOAD, host_config
+from multiraft.cli.lab.bench_config import OWN_SETTINGS, TRANSACTION_MODES, WORKLOAD, host_config
 from multiraft.cli.lab.faults import Faults
 from multiraft.cli.lab.plan import Plan
-from multiraft.cli.lab.served import OWN_SETTINGS
 from multiraft.cli.lab.sweep import SWEPT
-from multiraft.cli.lab.user_code import load_workload, payload_of
+from multiraft.cli.lab.user_code import load_setup, load_workload, payload_of
 from multiraft.cli.lab.ycsb import MODE
 from multiraft.config import dialable
 from multiraft.logs import tell
@@ -65,7 +64,8 @@ def _choose_target(asked: dict[str, Any]) -> None:
             )
         listed = [each.strip() for each in addresses.split(",") if each.strip()] or [addresses]
         apis = {dialable(each, "--connect"): open_api(each, **credentials) for each in listed}
-        asked |= {"connect": tuple(apis.values()), "groups": (1,)}
+        words = tuple(f"--{name.replace('_', '-')}={path}" for name, path in credentials.items() if path)
+        asked |= {"connect": tuple(apis.values()), "credentials": words, "groups": (1,)}
         return
     _refuse(CREDENTIALS, "needs --connect")
     if not is_served:
@@ -83,13 +83,16 @@ def plans_of(asked: dict[str, Any]) -> list[Plan]:
     modes = _modes(asked)
     _load_code(asked, modes)
     if 0 in asked["groups"] and not (asked["workload"] and asked.get("code")):
+        listed = ",".join(map(str, asked["groups"]))
         raise click.UsageError(
-            "--groups must be at least 1, unless a --workload creates the ranges of --machines"
+            f"--groups: 0 in {listed!r} needs a --workload that creates the ranges of --machines"
         )
     if asked["clients"] > min(asked["inflight"]):
         raise click.UsageError("--inflight must be at least the number of --clients")
     asked["rate"] = asked["rate"] or (None,)
     faults = Faults(asked.pop("kill_at"), asked.pop("pause_at"), asked.pop("away"))
+    if faults and asked["clients"] and not is_given("seconds"):
+        asked["seconds"] += faults.in_order()[-1][0] + faults.away_s  # to see the host catch up
     values = itertools.product(modes, *(asked.pop(name) for name in SWEPT))
     names = ("mode", *SWEPT)
     plans = [Plan(**asked, **dict(zip(names, each, strict=True)), faults=faults) for each in values]
@@ -113,6 +116,7 @@ def _modes(asked: dict[str, Any]) -> list[str]:
     if is_given("workload"):
         _refuse(("mode", "ycsb", "records", "payload", "proposal"), "cannot be combined with --workload")
         load_workload(asked["workload"])
+        load_setup(asked["workload"])
         asked |= {"records": 0, "payload": (0,)}
         return [WORKLOAD]
     if not workloads and mode in TRANSACTION_MODES:

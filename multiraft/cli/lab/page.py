@@ -21,6 +21,7 @@ from multiraft.cli.lab.words import (
     explained,
     headline,
     highest_rate_words,
+    outages,
     plan_name,
     taken_by_others,
     titled,
@@ -41,7 +42,7 @@ TILES = (
     "p99_ms",
     "p999_ms",
     "cpu_us_per_operation",
-    "cpu_percent",
+    "cpu_percent_max",
     "rss_mib",
 )
 
@@ -99,7 +100,7 @@ def _first_words(document: Document) -> tuple[str, str]:
         shown = next(
             (each for each in points if each["result"]["rate"] == document["highest_rate"]), points[0]
         )
-        return highest_rate_words(document), f"{many}. One of them: {explained(shown)}"
+        return highest_rate_words(document), explained(shown)
     if points[0]["result"]["mode"] == "idle":
         return headline(max(points, key=lambda point: point["result"]["groups"])), f"{many}."
     if len(names := workload_names(points)) > 1:
@@ -178,11 +179,19 @@ def _sweep(points: Sequence[Mapping[str, Any]], p99_ms: float | None) -> str:
     rest = [name for name in varied if name != along]
     if along == "rate":
         charts = [_latency_over_load(points, rest, p99_ms)]
-        charts += [_over(points, along, rest, each) for each in ("per_second", "failed", "cpu_percent")]
+        charts += [_over(points, along, rest, each) for each in ("per_second", "failed", "cpu_percent_max")]
     else:
         charts = [_over(points, along, rest, figure) for figure in figures]
     if not idle:
-        figures = ("per_second", "failed", "p50_ms", "p99_ms", "p999_ms", "cpu_us_per_operation")
+        figures = (
+            "per_second",
+            "failed",
+            "p50_ms",
+            "p99_ms",
+            "p999_ms",
+            "cpu_us_per_operation",
+            "cpu_percent_max",
+        )
     columns = (
         ["Workload"] * several
         + [SWEPT[name].capitalize() for name in varied]
@@ -275,7 +284,7 @@ def _load_charts(
     through.append(Line("this report" if old else "", _curve(load, "per_second"), 0))
     late = [
         Line(name, _curve(load, key), color)
-        for color, (name, key) in enumerate((("median", "p50"), ("99 %", "p99"), ("longest", "max")))
+        for color, (name, key) in ((2, ("longest", "max")), (1, ("99 %", "p99")), (0, ("median", "p50")))
     ]
     late += [
         Line(f"{name}, 99 %", _curve(_median(found)["load"], "p99"), 3 + number % 3, "dashed")
@@ -366,21 +375,7 @@ def _bands(run: Mapping[str, Any]) -> list[Band]:
 
 
 def _faults(run: Mapping[str, Any]) -> str:
-    """What a lost host cost those who waited."""
-    load, said = run["load"], []
-    for band in _bands(run):
-        during = [
-            (rate, longest)
-            for at, rate, longest in zip(load["t"], load["per_second"], load["max"], strict=True)
-            if band.start <= at <= band.end + 1
-        ]
-        longest = max((late for _, late in during if late is not None), default=None)
-        if during:
-            said.append(
-                f"<li>{band.text.capitalize()} at {band.start:.1f} s, back at {band.end:.1f} s: at worst"
-                f" {digits(min(rate for rate, _ in during))} operations a second;"
-                f" the longest wait was {digits(longest)} ms.</li>"
-            )
+    said = [f"<li>{escape(text)}</li>" for text in outages(run)]
     return f"<ul class='faults'>{''.join(said)}</ul>" if said else ""
 
 

@@ -44,6 +44,8 @@ class Plan:
     """`MODULE:NAME` of the user's call, in the mode `WORKLOAD`."""
     connect: tuple[Api, ...] = ()
     """Hosts of a running cluster. Only the run finds out how many `hosts` and `groups` it has."""
+    credentials: tuple[str, ...] = ()
+    """The options with which another command reaches it."""
 
     @property
     def is_on_store(self) -> bool:

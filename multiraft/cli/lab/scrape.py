@@ -71,7 +71,8 @@ class Scraper:
     def __init__(self, http: httpx.AsyncClient, scheme: str, addresses: Mapping[str, Sequence[str]]) -> None:
         self._http, self._scheme, self._addresses = http, scheme, dict(addresses)
         self._readings: dict[str, list[Reading | None]] = {host: [] for host in addresses}
-        self._errors = dict.fromkeys(addresses, "its HTTP address is unknown")
+        self._errors = dict.fromkeys(addresses, "it is down, or its HTTP address is unknown")
+        self._looked_at = 0.0
 
     async def read(self, host: str) -> Reading | None:
         for address in self._addresses[host]:
@@ -103,6 +104,7 @@ class Scraper:
 
     async def look(self) -> None:
         """Read all hosts once."""
+        self._looked_at = perf_counter()
         async with trio.open_nursery() as nursery:
             for host in self._addresses:
                 nursery.start_soon(self._keep, host)
@@ -138,26 +140,50 @@ class Scraper:
                 "syncs": _total([each.syncs for each in readings]),
                 "rss_bytes": rss_bytes,
                 "log_bytes": readings[-1].log_bytes,
-                "leading": readings[-1].leading,
+                "leading": readings[-1].leading if self._readings[host][-1] else 0,
             }
             for host, readings in self._answers().items()
             if (rss_bytes := readings[-1].rss_bytes) is not None
         }
 
-    def warning(self) -> str | None:
+    def warnings(self) -> list[str]:
         read, count = self.usage(), self.host_count()
+        stale = [
+            f"{host} did not answer at the end, so its CPU and memory are from before that"
+            for host in read
+            if self._readings[host][-1] is None
+        ]
         if len(read) == count:
-            return None
+            return stale
         reasons = [
             f"{host}: {'it reports no CPU time' if host in self._answers() else error}"
             for host, error in self._errors.items()
             if host not in read
         ]
         reason = reasons[0] if reasons else "list all hosts in --connect"
-        return (
+        return [
+            *stale,
             f"the metrics of {count - len(read)} of {count} hosts could not be read, so CPU, memory and "
-            f"leaders leave them out ({reason})"
-        )
+            f"leaders leave them out ({reason})",
+        ]
+
+    def outages(self, start: float) -> list[dict[str, Any]]:
+        """Events like those of `inflict`: the last answer before each gap, and the next one or the end."""
+        events: list[dict[str, Any]] = []
+
+        def note(at: float, host: str, what: str) -> None:
+            events.append({"at": round(max(0.0, at - start), 2), "host": host, "what": what})
+
+        for host, readings in self._readings.items():
+            if any(readings):
+                for before, now in itertools.pairwise([Reading(at=start, leading=0), *readings]):
+                    if before and not now:
+                        note(before.at, host, "stopped answering")
+                    elif now and not before:
+                        note(now.at, host, "back")
+                if readings[-1] is None:
+                    note(self._looked_at, host, "still away")
+        return events
 
     def curves(self, start: float) -> dict[str, dict[str, list[tuple[float, float | None]]]]:
         """For `cpu_percent`, `rss_mib` and `leaders`: by host, seconds since `start` and values."""

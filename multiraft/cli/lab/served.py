@@ -25,8 +25,6 @@ from multiraft.ranges import Function
 from multiraft.runtime.application import load_module
 
 COUNTERS: Final = "multiraft.cli.lab.bench_host:counters"
-OWN_SETTINGS: Final = ("listen", "advertise", "http", "http_advertise", "data_dir", "http_tls")
-"""`--set` cannot change these: the clients would not reach the hosts."""
 LOOK_S: Final = 0.2
 
 

@@ -10,6 +10,7 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final, TypeVar
 
 import anyio
@@ -80,7 +81,7 @@ class Transactions:
         self._written: set[bytes] = set()
         self._increments = 0
 
-    async def fill(self) -> None:
+    async def fill(self, _is_wanted: Callable[[bytes], bool] = bool) -> None:
         """There is nothing to load."""
 
     async def _put(self) -> None:
@@ -130,8 +131,9 @@ class Ycsb:
         self._latest = deque[bytes](maxlen=CHECKED_MAX)
         """The keys of the last acknowledged ones."""
 
-    async def fill(self) -> None:
-        await total_of(self._put, self._records.own)
+    async def fill(self, is_wanted: Callable[[bytes], bool] = bool) -> None:
+        """Load the records, up to the first that is not wanted."""
+        await total_of(self._put, takewhile(is_wanted, self._records.own))
 
     async def operate(self) -> str:
         """Returns the name of the operation."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import statistics
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from decimal import Decimal
 from math import isnan
 from typing import Any
@@ -13,12 +13,10 @@ import attrs
 import click
 import trio
 
-from multiraft.cli.lab.clients import measure_connected, measure_served
-from multiraft.cli.lab.connected import find_target
 from multiraft.cli.lab.plan import Plan
 from multiraft.cli.lab.run import measure
 from multiraft.cli.lab.ycsb import WORKLOADS
-from multiraft.cli.output import progress
+from multiraft.cli.output import Progress, progress
 from multiraft.cli.settings import Size
 from multiraft.errors import MultiraftError
 from multiraft.runtime.exception_groups import ungrouped
@@ -37,6 +35,7 @@ FIGURES: Mapping[str, Callable[[Mapping[str, Any]], float | None]] = {
     "max_ms": lambda summary: summary["latency_ms"]["max"],
     "cpu_us_per_operation": lambda summary: summary["cpu_us_per_operation"],
     "cpu_percent": lambda summary: _mean(summary["cpu_percent_per_host"]),
+    "cpu_percent_max": lambda summary: max(summary["cpu_percent_per_host"], default=None),
     "rss_mib": lambda summary: _mean(summary["rss_mib_per_host"]),
     "log_mib": lambda summary: _mean(summary["log_mib_per_host"]),
     "fdatasync_per_second": lambda summary: summary["fdatasync_per_second"],
@@ -161,20 +160,16 @@ async def measure_all(plans: Sequence[Plan], runs: int, data_dir: str | None) ->
     points = [Point(plan) for plan in plans]
     total = len(points) * runs
     with progress() as shown:
-        target = await find_target(plans[0], shown) if plans[0].connect else None
+        once = await _way_to_measure(plans[0], data_dir, shown)
         last: Record | None = None
         for number in range(total):
             point = points[number % len(points)]
             numbered = shown.prefixed(f"run {number + 1} of {total}: " if total > 1 else "")
             try:
                 with ungrouped():
-                    if target is not None:
-                        record = await measure_connected(point.plan, target, numbered)
-                    else:
-                        once = measure_served if point.plan.clients else measure
-                        record = await once(point.plan, data_dir, numbered)
+                    record = await once(point.plan, numbered)
             except MultiraftError as error:
-                if target is None or last is None:
+                if not point.plan.connect or last is None:
                     raise
                 last["summary"]["errors"] = [f"the next run failed: {error}"]
                 break
@@ -185,3 +180,18 @@ async def measure_all(plans: Sequence[Plan], runs: int, data_dir: str | None) ->
             if total > 1:
                 numbered.done("measured")
     return [point for point in points if point.runs]
+
+
+async def _way_to_measure(
+    first: Plan, data_dir: str | None, shown: Progress
+) -> Callable[[Plan, Progress], Awaitable[Record]]:
+    """All plans of a command have the same. A running cluster is examined once for all of them."""
+    if not first.clients:
+        return lambda plan, shown: measure(plan, data_dir, shown)
+    from multiraft.cli.lab.clients import measure_connected, measure_served  # they double the start-up time
+    from multiraft.cli.lab.connected import find_target
+
+    if not first.connect:
+        return lambda plan, shown: measure_served(plan, data_dir, shown)
+    target = await find_target(first, shown)
+    return lambda plan, shown: measure_connected(plan, target, shown)

@@ -26,5 +26,7 @@ class Target:
     boundaries: Sequence[bytes] = ()
     """The first keys of all ranges but the first."""
     keyspace: Keyspace = attrs.field(factory=Keyspace)
+    may_get_late_writes: bool = False
+    """A client has gone without knowing what became of a write."""
     next_number: int = 0
     """No earlier run on this cluster has given a workload this `n`, or a higher one."""

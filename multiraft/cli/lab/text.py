@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from multiraft.cli.lab.sweep import FIGURES, SWEPT, Point
-from multiraft.cli.lab.words import failure_periods
+from multiraft.cli.lab.words import failure_periods, outages
 from multiraft.cli.output import print_facts, print_table
 from multiraft.compiled import BUILD
 from multiraft.counts import count
@@ -23,6 +23,9 @@ def print_results(points: Sequence[Point], results: Results) -> None:
     else:
         _print_sweep(points, results)
         print_others(run["others"] for point in points for run in point.runs)
+    for point in points:
+        for text in outages(point.median):
+            print(_label(points, point) + text)
     for text in named(points, results, "warnings"):
         print(f"Warning: {text}.", flush=True)
 
@@ -75,14 +78,18 @@ def _print(result: dict[str, Any], others: float) -> None:
         **({"connected to": ", ".join(result["connect"])} if "connect" in result else {}),
         "hosts, groups": f"{result['hosts']}, {result['groups'] or 'created by the workload'}",
         **{name: result[name] for name in ("machines", "proposal", "workload") if name in result},
-        **({"aged by": count(result["age"], "write")} if "age" in result else {}),
+        **(
+            {"aged by": count(result["age"], "call" if "workload" in result else "write")}
+            if "age" in result
+            else {}
+        ),
         "measured": f"{result['seconds']:.1f} s",
     }
     if result["mode"] != "idle":
         if "rate" in result:
             facts["started"] = f"{result['rate']:,g} per second, at random intervals"
         if "workload" in result:
-            facts["in flight"] = result["inflight"]
+            facts["in flight"] = f"{'at most ' * ('rate' in result)}{result['inflight']}"
         else:
             facts["payload, in flight"] = f"{result['payload']} B, {result['inflight']}"
         facts |= {
@@ -123,9 +130,13 @@ def _print(result: dict[str, Any], others: float) -> None:
         facts["the median run of"] = f"{len(result['runs'])}, which had {low:,.0f} to {high:,.0f} {unit}"
     if others >= OTHERS_MATTER:
         facts["other programs"] = f"{others:.1f} processors: stop them and measure again"
+    print_facts(_title(result), facts)
+
+
+def _title(result: Mapping[str, Any], *, with_mode: bool = True) -> str:
     target = {"served": " --served", "connected": " --connect"}.get(result.get("target", ""), "")
-    load = f"--workload {result['workload']}" if "workload" in result else f"--mode {result['mode']}"
-    print_facts(f"multiraft bench{target} {load}", facts)
+    load = f" --workload {result['workload']}" if "workload" in result else f" --mode {result['mode']}"
+    return f"multiraft bench{target}{load * with_mode}"
 
 
 def print_others(taken: Iterable[float]) -> None:
@@ -144,6 +155,7 @@ def _print_sweep(points: Sequence[Point], results: Results) -> None:
         "p999_ms": "p99.9 ms",
         "cpu_us_per_operation": "µs per operation",
         "cpu_percent": "CPU % per host",
+        "cpu_percent_max": "busiest",
         "rss_mib": "MiB per host",
         "log_mib": "log MiB",
     }
@@ -155,7 +167,9 @@ def _print_sweep(points: Sequence[Point], results: Results) -> None:
         ]
         for point, result in zip(points, results, strict=True)
     ]
-    print_table("multiraft bench", [*varied, "operations/s", *figures.values()], rows)
+    print_table(
+        _title(results[0], with_mode="mode" not in varied), [*varied, "operations/s", *figures.values()], rows
+    )
     for point, result in zip(points, results, strict=True):
         for name, text in _failures(result).items():
             print(f"{_label(points, point)}{name}: {text}")

@@ -3,24 +3,45 @@
 from __future__ import annotations
 
 import inspect
+import os
+import traceback
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from multiraft.errors import ConfigError
-from multiraft.runtime.application import load_name
+from multiraft.runtime.application import load_module, load_name
 
 
 def load_workload(reference: str) -> Callable[[Any, int], Awaitable[object]]:
     """Raises: ConfigError."""
-    call: Callable[[Any, int], Awaitable[object]] = load_name(reference, "--workload")
-    wrong = ConfigError("--workload", f"{reference} must be defined as `async def call(client, n)`")
+    return _checked(load_name(reference, "--workload"), reference, "client", "n")
+
+
+def load_setup(reference: str) -> Callable[[Any], Awaitable[object]] | None:
+    """The function beside a workload that has its name and `_setup`, if there is one. Raises: ConfigError."""
+    module, _, name = reference.partition(":")
+    setup = getattr(load_module(module, "--workload"), f"{name}_setup", None)
+    return None if setup is None else _checked(setup, f"{reference}_setup", "client")
+
+
+def _checked(
+    call: Callable[..., Awaitable[object]], reference: str, *parameters: str
+) -> Callable[..., Awaitable[object]]:
+    form = f"async def {reference.partition(':')[2]}({', '.join(parameters)})"
+    wrong = ConfigError("--workload", f"{reference} must be defined as `{form}`")
     if not callable(call) or not any(map(inspect.iscoroutinefunction, (call, type(call).__call__))):
         raise wrong
     try:
-        inspect.signature(call, follow_wrapped=False).bind(None, 0)
+        inspect.signature(call, follow_wrapped=False).bind(*parameters)
     except TypeError:
         raise wrong from None
     return call
+
+
+def raised_at(error: BaseException) -> str:
+    """The line of the user's function, which the frame that has caught the error has called."""
+    frames = [*traceback.walk_tb(error.__traceback__)][1:2]
+    return "".join(f"{os.path.basename(frame.f_code.co_filename)}:{line}" for frame, line in frames)
 
 
 def payload_of(proposal: Callable[[int], object], number: int) -> bytes:

@@ -30,13 +30,16 @@ NAMES: Mapping[str, tuple[str, str, int]] = {
     "p999_ms": ("Latency, 99.9 %", "ms", -1),
     "max_ms": ("Latency, longest", "ms", -1),
     "cpu_us_per_operation": ("CPU per operation", "µs", -1),
-    "cpu_percent": ("CPU per host", "% of a core", -1),
+    "cpu_percent_max": ("CPU, busiest host", "% of a core", -1),
+    "cpu_percent": ("CPU per host, mean", "% of a core", -1),
     "rss_mib": ("Memory per host", "MiB", -1),
     "log_mib": ("Log per host", "MiB", -1),
     "fdatasync_per_second": ("fdatasync", "/s", 0),
 }
 """Of each figure: its name, its unit, and whether more (1) or less (-1) of it is better, or neither."""
 
+PERIODS_MAX = 5
+"""Of failures, that are listed one by one."""
 OTHERS_MATTER = 0.1
 """Of all processors: from this share on, what else ran on the machine has changed the figures."""
 
@@ -81,13 +84,37 @@ def headline(point: Mapping[str, Any]) -> str:
 
 
 def highest_rate_words(verdict: Mapping[str, Any]) -> str:
-    """`verdict` has the `limits` and the `highest_rate` that met them."""
+    """`verdict` has the `limits`, the `highest_rate` that met them, and the ascending `rates_not_met`."""
     p99_ms, failures = verdict["limits"]["p99_ms"], verdict["limits"]["max_failures"]
     limits = [] if p99_ms is None else [f"a p99 of {p99_ms:g} ms"]
     limits += [] if failures is None else [f"a limit of {count(failures, 'failure')}"]
     if verdict["highest_rate"] is None:
         return f"No rate met {' and '.join(limits)}"
-    return f"The highest rate that met {' and '.join(limits)} is {verdict['highest_rate']:,g} a second"
+    said = f"The highest rate that met {' and '.join(limits)} is {verdict['highest_rate']:,g} a second"
+    if not verdict["rates_not_met"]:
+        return f"{said}, the highest that was tried"
+    if (lowest := verdict["rates_not_met"][0]) < verdict["highest_rate"]:
+        return f"{said}, but {lowest:,g} did not: measure for longer"
+    return said
+
+
+def outages(run: Mapping[str, Any]) -> list[str]:
+    """A sentence on what each lost host has cost the callers, up to a second after its return."""
+    load, events, said = run["load"], run["events"], []
+    for lost, back in zip(events[::2], events[1::2], strict=False):
+        steps = [place for place, at in enumerate(load["t"]) if lost["at"] <= at <= back["at"] + 1]
+        times = [f"Host {lost['host']} {lost['what']} at {lost['at']:.1f} s"]
+        times += [f"restarted at {back['restarted_at']:.1f} s"] if "restarted_at" in back else []
+        times.append(f"{'still away' if back['what'] == 'still away' else 'back'} at {back['at']:.1f} s")
+        costs = ""
+        if steps:
+            longest = max(filter(None, (load["max"][place] for place in steps)), default=None)
+            costs = (
+                f": at worst {digits(min(load['per_second'][place] for place in steps))} operations a second;"
+                f" {sum(load['failed'][place] for place in steps):,} failed"
+            ) + (f"; of the others, the longest wait was {digits(longest)} ms" if longest else "")
+        said.append(f"{', '.join(times)}{costs}.")
+    return said
 
 
 def failure_periods(result: Mapping[str, Any]) -> str:
@@ -98,7 +125,11 @@ def failure_periods(result: Mapping[str, Any]) -> str:
             periods[-1] |= {"to_s": step["to_s"], "failed": periods[-1]["failed"] + step["failed"]}
         else:
             periods.append(dict(step))
-    return ", ".join("{failed:,} from {from_s:.1f} to {to_s:.1f} s".format_map(each) for each in periods)
+    form = "{failed:,} from {from_s:.1f} to {to_s:.1f} s"
+    if len(periods) <= PERIODS_MAX:
+        return ", ".join(map(form.format_map, periods))
+    most = form.format_map(max(periods, key=lambda each: each["failed"]))
+    return f"on and off from {periods[0]['from_s']:.1f} to {periods[-1]['to_s']:.1f} s, with {most}"
 
 
 def explained(point: Mapping[str, Any]) -> str:
@@ -116,7 +147,7 @@ def explained(point: Mapping[str, Any]) -> str:
     elif result["mode"] != "idle":
         where += ", load from inside the hosts"
     if "age" in result:
-        where += f", aged by {count(result['age'], 'write')}"
+        where += f", aged by {count(result['age'], 'call' if 'workload' in result else 'write')}"
     if result["mode"] == "idle":
         return f"{where}, measured after all of them became idle."
     durable = ""
@@ -131,7 +162,8 @@ def explained(point: Mapping[str, Any]) -> str:
         waited = f" Latency was {half} ms at p50 and {most} ms at p99."
     come = f", {result['rate']:,g} a second asked for, at random moments" if "rate" in result else ""
     come = come or f", {result['inflight']:,} operations outstanding at any time"
-    return f"{where}{come}.{waited}{durable}"
+    lost = " A host was lost during the run." if "faults" in result else ""
+    return f"{where}{come}.{lost}{waited}{durable}"
 
 
 def plan_name(result: Mapping[str, Any]) -> str:
@@ -141,5 +173,5 @@ def plan_name(result: Mapping[str, Any]) -> str:
     parts += [count(result["groups"], "group")] if result["groups"] else []
     if result["mode"] != "idle":
         parts += [] if "workload" in result else [count(result["payload"], "byte")]
-        parts.append(f"{result['inflight']:,} in flight")
+        parts.append(f"{'at most ' * ('rate' in result)}{result['inflight']:,} in flight")
     return ", ".join(parts)

@@ -18,7 +18,7 @@ from multiraft.cli.lab.aging import Write
 from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.bench_host import Worker, main
 from multiraft.cli.lab.keyspace import Keyspace
-from multiraft.cli.lab.loads import Load, StoreLoad
+from multiraft.cli.lab.loads import Load, StoreLoad, TransactionLoad
 from multiraft.cli.lab.store_loads import AgingKey, Records, Transactions, Ycsb, store_load
 from multiraft.cluster import Node, PeersConfig
 from multiraft.engine.groups.group import Group
@@ -77,7 +77,7 @@ class YcsbWorker(Worker):
 
     def make_load(self, groups: Sequence[Group]) -> Load:  # noqa: ARG002 - a client knows nothing of groups
         assert self._operations is not None, "the parent has it filled first"
-        return StoreLoad(self._operations.operate)
+        return (TransactionLoad if self._mode in TRANSACTION_MODES else StoreLoad)(self._operations.operate)
 
     def aging_writes(self, groups: Sequence[Group]) -> list[Write]:
         return [self._aging_key(group).write for group in groups]
@@ -92,7 +92,7 @@ class YcsbWorker(Worker):
         return await self._aging_key(group).writes()
 
     async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
-        if isinstance(self._load, StoreLoad) and self._mode in TRANSACTION_MODES:
+        if isinstance(self._load, TransactionLoad):
             await self._load.finish()
         return await super().stop(request)
 
