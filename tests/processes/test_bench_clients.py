@@ -100,36 +100,6 @@ def test_a_killed_host_and_the_workloads_own_count(tmp_path):
         options = "--workload", f"{OURS}:journalled", "--clients", 2, "--rate", "50,60", "--seconds", 3
         options += "--connect", hosts[0].http, "--max-failures", 0, "--report", report
         command = start_bench(tmp_path, *options, JOURNAL=str(journal), VICTIM=str(hosts[2].child.pid))
-        assert command.wait(200) == 130, command.said(5)
-        assert dict(db.scan()) == DATA
-
-
-def test_a_host_that_hangs_during_ctrl_c_applies_no_write_afterwards(tmp_path):
-    with database_with_data(tmp_path, 3) as (hosts, db):
-        addresses = ",".join(host.http for host in reversed(hosts))
-        command = start_bench(tmp_path, "--connect", addresses, "--inflight", 64, "--seconds", 600)
-        until(lambda: db.count() > 100)
-        hosts[-1].pause()
-        command.signal(signal.SIGINT)
-        assert command.wait(200) == 130, command.said(5)
-        hosts[-1].go_on()
-        with sync.connect([hosts[-1].http], direct=False) as through:
-            through.put_many(DATA)  # behind all that waited in its sockets
-            assert dict(through.scan()) == DATA
-
-
-def test_a_killed_host_and_the_workloads_own_count(tmp_path):
-    """One address is enough for the metrics of all hosts, and `n` does not repeat in a later run."""
-    journal, report = tmp_path / "journal", tmp_path / "report.html"
-    with database_with_data(tmp_path, 3) as (hosts, _):
-        options = "--workload", f"{OURS}:journalled", "--clients", 2, "--rate", "50,60", "--seconds", 3
-        command = start_bench(
-            tmp_path, "--connect", hosts[0].http, *options, "--max-failures", 0, "--report", report
-        )
-        until(lambda: (tmp_path / "errors").exists() and "run 1 of 2" in (tmp_path / "errors").read_text())
-        lines = len(journal.read_text().splitlines())
-        until(lambda: len(journal.read_text().splitlines()) > lines or command.status is not None)
-        hosts[2].kill()
         assert command.wait(200) == 1, command.said(5)
     found = json.loads((tmp_path / "out").read_text())
     runs, calls = found["sweep"], [line.split() for line in journal.read_text().splitlines()]

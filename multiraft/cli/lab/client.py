@@ -91,7 +91,7 @@ class Client:
 
     async def _tick_on(self, step_s: float) -> None:
         while True:
-            await asyncio.sleep(step_s)
+            await asyncio.sleep(step_s - (perf_counter() - self._marked_at) % step_s)  # without drift
             self._load.tick()
 
     async def stop(self, _: dict[str, Any]) -> dict[str, Any]:

@@ -109,10 +109,15 @@ def outages(run: Mapping[str, Any]) -> list[str]:
         costs = ""
         if steps:
             longest = max(filter(None, (load["max"][place] for place in steps)), default=None)
+            failed = sum(load["failed"][place] for place in steps)
             costs = (
                 f": at worst {digits(min(load['per_second'][place] for place in steps))} operations a second;"
-                f" {sum(load['failed'][place] for place in steps):,} failed"
-            ) + (f"; of the others, the longest wait was {digits(longest)} ms" if longest else "")
+                f" {failed:,} failed"
+            ) + (
+                f"; {'of the others, ' * bool(failed)}the longest wait was {digits(longest)} ms"
+                if longest
+                else ""
+            )
         said.append(f"{', '.join(times)}{costs}.")
     return said
 
