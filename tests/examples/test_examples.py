@@ -47,7 +47,8 @@ SHOWN = {
 
 def test_every_example_is_run_and_linked() -> None:
     names = {path.stem for path in EXAMPLES.glob("*.py")}
-    assert names == {*SHOWN, "counters", "ordered", "orders"}  # these have test files of their own
+    tested_elsewhere = {"counters", "load_machine", "load_tenants", "ordered", "orders"}
+    assert names == {*SHOWN, *tested_elsewhere}
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     manual = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs").glob("*.md"))
     for name in names:
