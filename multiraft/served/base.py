@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -49,6 +49,28 @@ Sessions = set[Any]
 """What a service has begun for a connection. Each has a `cancel`, which is called when that ends."""
 
 
+class Cancellable(Protocol):
+    def cancel(self) -> None: ...
+
+
+class Pending(Waiter, Protocol):
+    """A request of a connection, for a service that starts it without a task.
+
+    Attributes:
+        ticket: Its admission, if the connection has seen to that. The service ends it.
+        scope: The connection cancels this when the caller has left.
+    """
+
+    ticket: Ticket | None
+    scope: Cancellable | None
+
+    def drop(self) -> None:
+        """End it without a result."""
+
+    def in_task(self, run: Callable[[], Awaitable[Any]]) -> None:
+        """Have a task get its result, and end its ticket. Raises: ProposalDropped."""
+
+
 class BaseService(ABC):
     decoder: Decoder
     """Of its own requests, and those that are `COMMON`."""
@@ -85,7 +107,7 @@ class BaseService(ABC):
             return self.decode_now(body, decoder)
         return await trio.to_thread.run_sync(self.decode_now, body, decoder, limiter=self._decoding)
 
-    def start(self, _request: Message, _waiter: Waiter, _owned: Sessions, /) -> bool:
+    def start(self, _request: Message, _waiter: Pending, _owned: Sessions, /) -> bool:
         """Start a request that needs no task. Returns False for any other."""
         return False
 

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from math import inf
 from typing import Any, Final
@@ -32,7 +33,7 @@ from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
 from multiraft.remote.messages import AskForHints, Cancel, Message, Withdraw
 from multiraft.runtime.poller import Standby
-from multiraft.served.base import SLOW_DOWN_S, BaseService, Sessions
+from multiraft.served.base import SLOW_DOWN_S, BaseService, Cancellable, Sessions
 from multiraft.served.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.values import dumps
 
@@ -85,6 +86,9 @@ class Connection:
                         self._is_closing = True
                         for request in self._requests.values():
                             request.listening = False
+                        for request in [*self._requests.values()]:
+                            if request.scope is not None:  # or one without a task could ask for one later
+                                request.scope.cancel()
         finally:
             self._scope.cancel()
             self._writer.close()
@@ -193,7 +197,7 @@ class Connection:
                 request.fail(ProposalDropped(f"the connection has {REQUESTS_MAX} requests in flight"))
             elif len(body) > wire.INLINE_BYTES_MAX:
                 self._has_windowed = True
-                self._in_task(request, body)
+                self.in_task(request, body)
             else:
                 request.message, size = self._service.decode_now(body)
                 self._charge(request, size)
@@ -227,7 +231,7 @@ class Connection:
             if request.owner is not None:
                 request.ticket = self._service.admit(request.message, request.owner, self._sessions)
             if not self._service.start(request.message, request, self._sessions):
-                self._in_task(request)
+                self.in_task(request)
         except Exception as error:
             if request.ticket is not None:
                 request.ticket.end()
@@ -272,10 +276,10 @@ class Connection:
         self._hold(size)
         request.size += size
 
-    def _in_task(self, request: _Request, body: bytes = b"", reply_bytes: int = 0) -> None:
+    def in_task(self, request: _Request, body: bytes = b"", reply_bytes: int = 0) -> None:
         self._charge(request, len(body) + TASK_BYTES)
-        request.scope = trio.CancelScope()
-        self._nursery.start_soon(self._run, request, request.scope, body, reply_bytes)
+        scope = request.scope = trio.CancelScope()
+        self._nursery.start_soon(self._run, request, scope, body, reply_bytes)
 
     async def _run(self, request: _Request, scope: trio.CancelScope, body: bytes, reply_bytes: int) -> None:
         running, reservation, reply = Reservation(), Reservation(self), None
@@ -288,7 +292,7 @@ class Connection:
                     self._charge(request, size - len(body))
                 while reply is None:
                     await self._replies.reserve(reservation, reply_bytes)
-                    reply = dumps([None, await self._result(request.message)])
+                    reply = dumps([None, await self._result(request)])
                     if not self._replies.try_reserve(reservation, len(reply)) and request.message.is_read:
                         reply_bytes, reply = len(reply), None
         except Exception as error:
@@ -299,13 +303,15 @@ class Connection:
             self._memory.running.release(running)
             self.reply(request, reply, reservation)
 
-    async def _result(self, message: Message) -> Any:
-        if not isinstance(message, Cancel):
+    async def _result(self, request: _Request) -> Any:
+        if request.run is not None:
+            return await request.run()
+        if not isinstance(message := request.message, Cancel):
             return await self._service.run(message, self._sessions)
-        if (request := self._requests.get(message.id)) is not None:
-            request.listening = False
-            if request.scope is not None:
-                request.scope.cancel()
+        if (other := self._requests.get(message.id)) is not None:
+            other.listening = False
+            if other.scope is not None:
+                other.scope.cancel()
         return None
 
     # --- replies ----------------------------------------------------------------------------------
@@ -321,7 +327,7 @@ class Connection:
             self.reply(request, reply, reservation)
             return
         try:
-            self._in_task(request, reply_bytes=len(reply))
+            self.in_task(request, reply_bytes=len(reply))
         except ProposalDropped as error:
             request.fail(error)
 
@@ -413,7 +419,7 @@ class Connection:
 
 
 class _Request:
-    """A `Waiter`, and `Queued`."""
+    """`Pending`, and `Queued`."""
 
     message = Message()
     """Until it is decoded, one that asks for nothing."""
@@ -423,7 +429,9 @@ class _Request:
     listening, has_hint = True, False
     last_reply: bytes | None = None
     """In place of its own."""
-    scope: trio.CancelScope | None = None
+    scope: Cancellable | None = None
+    run: Callable[[], Awaitable[Any]] | None = None
+    """For its task, in place of the service's `run`."""
 
     def __init__(self, connection: Connection, id_: int) -> None:
         self._connection, self.id = connection, id_
@@ -433,6 +441,10 @@ class _Request:
 
     def drop(self) -> None:
         self._connection.reply(self, None)
+
+    def in_task(self, run: Callable[[], Awaitable[Any]]) -> None:
+        self.run = run
+        self._connection.in_task(self)
 
     def resolve(self, results: Any) -> None:
         try:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import quote
 
 import trio
@@ -16,17 +16,35 @@ from quart import Response
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import Node, requests
 from multiraft.cluster.model.arguments import check_range
+from multiraft.cluster.routing.direct import (
+    DirectCall,
+    DirectProposal,
+    DirectProposalOnce,
+    DirectQuery,
+    replica_for,
+)
 from multiraft.cluster.routing.parts import ask_range, probable_end
+from multiraft.cluster.routing.verbs import propose_once
+from multiraft.database_errors import unless_aborted
+from multiraft.engine.groups.admission import Ticket
+from multiraft.engine.groups.group import Group
 from multiraft.engine.host.unexpected import contained
 from multiraft.error_kinds import Kind, kind_of
-from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
+from multiraft.errors import (
+    HostClosed,
+    MultiraftError,
+    OutcomeUnknown,
+    ProposalDropped,
+    StateMachineFailed,
+    fresh,
+)
 from multiraft.logs import get_logger
 from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
 from multiraft.remote.driver import Job
 from multiraft.remote.link import QUIET_S
 from multiraft.remote.messages import Greet, ListHosts, Message, Ping
-from multiraft.served.base import CLIENT, COMMON, WAIT_BYTES, BaseService
+from multiraft.served.base import CLIENT, COMMON, WAIT_BYTES, BaseService, Pending
 from multiraft.served.connection import TASK_BYTES
 from multiraft.served.hints import Guide
 from multiraft.served.results import ResultBudget
@@ -90,24 +108,52 @@ class ClusterService(BaseService):
             return self._node.cluster.router.ranges.find(request.key).group
         return None
 
-    async def run(self, request: Message, _owned: object = None, /) -> Any:
+    def start(self, request: Message, pending: Pending, _owned: object, /) -> bool:
+        """A proposal or a linearizable query needs no task if a replica here serves it."""
+        if pending.ticket is None:  # `Cluster` has to wait for its admission
+            return False
+        is_write = type(request) is requests.Propose and type(request.data) is bytes
+        if not (is_write or (type(request) is requests.Query and not request.stale)):
+            return False
+        router, asked = self._node.cluster.router, cast("requests.Propose | requests.Query", request)
+        if (group := replica_for(router, asked.key, may_write=is_write)) is None:
+            return False
+        direct, key = _Direct(self, asked, pending, group), asked.key
+        if isinstance(asked, requests.Query):
+            direct.start(DirectQuery(group, key, direct, asked.request))
+        elif asked.idempotency_key is None:
+            direct.start(DirectProposal(group, key, direct, asked.data))
+        else:
+            direct.start(DirectProposalOnce(group, key, direct, asked.data, router, asked.idempotency_key))
+        return True
+
+    async def run(
+        self, request: Message, _owned: object = None, /, doubt: OutcomeUnknown | None = None
+    ) -> Any:
+        """`doubt` is the outcome of an attempt at a proposal with an idempotency key."""
+        self.note_start(request)
+        try:
+            if doubt is None:
+                return await self._run(request)
+            assert isinstance(request, requests.Propose)
+            key, router = request.key, self._node.cluster.router
+            result = await propose_once(router, key, request.data, request.idempotency_key, doubt)
+            return self._located(key, unless_aborted(result))
+        except Exception as error:
+            if (reported := _as_reported(error)) is error:
+                raise
+            raise reported from None
+        finally:
+            self.note_end(request)
+
+    def note_start(self, request: Message) -> None:
         self._running += 1
         if isinstance(request, MACHINE_REQUESTS):
             self._began[id(request)] = trio.current_time()
-        try:
-            return await self._run(request)
-        except TypeError:
-            raise
-        except MultiraftError as error:
-            is_everywhere = isinstance(error, StateMachineFailed) and error.everywhere
-            if is_everywhere or kind_of(error) is Kind.NO_RECEIPTS:
-                raise _final(error) from None
-            raise
-        except Exception as error:  # of `query` or `check_proposal`, as it would come from another host
-            raise MultiraftError(f"{type(error).__name__}: {error}") from None
-        finally:
-            self._began.pop(id(request), None)
-            self._running, self._answered_at = self._running - 1, trio.current_time()
+
+    def note_end(self, request: Message) -> None:
+        self._began.pop(id(request), None)
+        self._running, self._answered_at = self._running - 1, trio.current_time()
 
     def _is_working(self) -> bool:
         """Whether a call is taking long, here or where it was forwarded to. Others may be waiting for it.
@@ -185,6 +231,68 @@ class ClusterService(BaseService):
         return requests.Located(
             result, row.key_range.start, row.key_range.end, cluster.leader_of(key)
         ).encode()
+
+
+class _Direct:
+    """Does for a call without a task what `run` and the connection's task do for others. It is a `Caller`."""
+
+    __slots__ = ("_call", "_group", "_pending", "_request", "_service")
+
+    def __init__(
+        self,
+        service: ClusterService,
+        request: requests.Propose | requests.Query,
+        pending: Pending,
+        group: Group,
+    ) -> None:
+        self._service, self._request, self._pending, self._group = service, request, pending, group
+
+    def start(self, call: DirectCall) -> None:
+        self._service.note_start(self._request)
+        self._call, self._pending.scope = call, self
+        call.start()
+
+    def _end(self) -> Ticket:
+        del self._call  # it refers to this object, and a cycle would wait for the collector
+        self._service.note_end(self._request)
+        self._pending.scope = None
+        assert self._pending.ticket is not None
+        return self._pending.ticket
+
+    def cancel(self) -> None:
+        self._call.cancel()
+        self._end().abandon()
+        self._pending.drop()
+
+    def resolve(self, value: object) -> None:
+        self._end().end()
+        group, keys = self._group, self._group.membership.key_range
+        if keys is not None and group.raft.leader == group.member_id:
+            self._pending.resolve([value, keys.start, keys.end, self._service._host.address])
+        else:
+            self._pending.resolve(self._service._located(self._request.key, value))
+
+    def fail(self, error: Exception) -> None:
+        self._end().end()
+        self._pending.fail(_as_reported(error))
+
+    def reroute(self, doubt: OutcomeUnknown | None) -> None:
+        ticket = self._end()
+        try:
+            self._pending.in_task(partial(self._service.run, self._request, doubt=doubt))
+        except ProposalDropped as error:
+            ticket.end()
+            self._pending.fail(doubt or error)
+
+
+def _as_reported(error: Exception) -> Exception:
+    if isinstance(error, MultiraftError):
+        is_everywhere = isinstance(error, StateMachineFailed) and error.everywhere
+        return _final(error) if is_everywhere or kind_of(error) is Kind.NO_RECEIPTS else error
+    if isinstance(error, TypeError):
+        return error
+    # Of `query` or `check_proposal`, as it would come from another host.
+    return MultiraftError(f"{type(error).__name__}: {error}")
 
 
 def _page(names: list[str], after: str) -> list[object]:

@@ -32,6 +32,17 @@ async def takes_moments(group: Group) -> bool:
         await group.read_barrier()
     while cast("Scheduler", group.host).upgraded.is_finding_out():  # noqa: ASYNC110 - once, and briefly
         await trio.sleep(POLL_S)
+    return _knows_no_older(group)
+
+
+def takes_moments_now(group: Group) -> bool | None:
+    """The same. None: it would have to wait."""
+    if _has_yet_to_meet(group) or cast("Scheduler", group.host).upgraded.is_finding_out():
+        return None
+    return _knows_no_older(group)
+
+
+def _knows_no_older(group: Group) -> bool:
     directory = group.host.groups.get(DIRECTORY, group)
     return not (group.older_host(MOMENTS_PROTOCOL) or directory.older_host(MOMENTS_PROTOCOL))
 

@@ -198,9 +198,11 @@ class Router(Routes):
         """
         return await self._insist(lambda: self._live_row(group, again), None, verb, arguments, again, False)
 
-    async def repeat(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        """Make an idempotent call. After an unknown outcome, repeat it for up to `leader_wait_s`."""
-        unknown: OutcomeUnknown | None = None
+    async def repeat(self, call: Callable[[], Awaitable[Any]], unknown: OutcomeUnknown | None = None) -> Any:
+        """Make an idempotent call. After an unknown outcome, repeat it for up to `leader_wait_s`.
+
+        `unknown` is the outcome of an attempt that the caller has made itself.
+        """
         failures, until = 0, inf
         while True:
             try:

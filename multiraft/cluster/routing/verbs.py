@@ -52,18 +52,23 @@ async def propose_one(router: Router, key: bytes, data: bytes) -> Any:
         return await router.at_key(key, "propose", [key, data], again=False)
     except TypeError as error:
         if kind_of(error) is Kind.UNENCODABLE:
-            raise TypeError(f"the proposal was applied, but its result is lost: {error}") from None
+            raise reworded(error) from None
         raise
 
 
-def _lacks_state(group: Group) -> bool:
+def reworded(unencodable: TypeError) -> TypeError:
+    """For the result of a proposal."""
+    return TypeError(f"the proposal was applied, but its result is lost: {unencodable}")
+
+
+def lacks_state(group: Group) -> bool:
     return group.restoring or group.host.may_be_emptied(group)
 
 
 async def _propose_once(group: Group, arguments: Any) -> object:
     """Returns the fields of a `Stored`."""
     key, data, id_, now_ms, keep_ms = arguments
-    if _is_elsewhere(group, key) or _lacks_state(group):
+    if _is_elsewhere(group, key) or lacks_state(group):
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if group.failed is not None:
@@ -88,14 +93,24 @@ async def _propose_once(group: Group, arguments: Any) -> object:
     return stored if stored is NOT_MINE else [*stored]
 
 
-async def propose_once(router: Router, key: bytes, data: bytes, idempotency_key: object) -> Any:
-    """`Cluster.propose` with an idempotency key."""
+def once_arguments(router: Router, key: bytes, data: bytes, idempotency_key: object) -> list[Any]:
+    """Those of `_propose_once`. Raises: ProposalDropped, TypeError, ValueError."""
     raw = raw_idempotency_key(idempotency_key)
     if (older := router.host.group(DIRECTORY).older_host(KEYED_PROTOCOL)) is not None:
         raise ProposalDropped(f"the host at {older} runs a version without idempotency keys")
     keep_ms = int(1000 * router.settings.idempotency_s)
-    arguments = [key, data, digest_of(cbor2.dumps((key, raw))), router.host.now_ms(), keep_ms]
-    stored = await router.repeat(lambda: router.at_key(key, "propose_once", arguments, again=False))
+    return [key, data, digest_of(cbor2.dumps((key, raw))), router.host.now_ms(), keep_ms]
+
+
+async def propose_once(
+    router: Router, key: bytes, data: bytes, idempotency_key: object, doubt: OutcomeUnknown | None = None
+) -> Any:
+    """`Cluster.propose` with an idempotency key. `doubt` is the outcome of an earlier attempt."""
+    try:
+        arguments = once_arguments(router, key, data, idempotency_key)
+    except ProposalDropped as error:
+        raise doubt or error from None
+    stored = await router.repeat(lambda: router.at_key(key, "propose_once", arguments, again=False), doubt)
     return Stored(*stored).result_for(data)
 
 
@@ -166,7 +181,7 @@ def _may_have_split(group: Group) -> bool:
 
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
-    if _is_elsewhere(group, key) or (stale and (_lacks_state(group) or _may_have_split(group))):
+    if _is_elsewhere(group, key) or (stale and (lacks_state(group) or _may_have_split(group))):
         # Another copy answers, or this one later.
         await trio.lowlevel.checkpoint()
         return NOT_MINE

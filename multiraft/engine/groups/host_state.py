@@ -325,12 +325,15 @@ class HostState:
         self.mark_dirty(group)
         return waiter
 
-    def queue_for(self, group: Group, data: bytes, waiter: Waiter) -> None:
-        """The same for a callback."""
+    def queue_for(self, group: Group, data: bytes, waiter: Waiter) -> Waiter:
+        """The same for a callback. Returns what is queued in its place, for `withdraw`."""
         self.admit(group, (data,))
         probe = self.write_probe
-        group.proposals.queue(data, MeasuredCall(probe, group, waiter) if probe.free > 0 else waiter)
+        if probe.free > 0:
+            waiter = MeasuredCall(probe, group, waiter)
+        group.proposals.queue(data, waiter)
         self.mark_dirty(group)
+        return waiter
 
     def mark_dirty(self, group: Group) -> None:
         """The group has work: the next pass looks at it."""

@@ -1,0 +1,177 @@
+"""Served calls without a task end as those with one do."""
+
+import threading
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from multiraft import Abort, NoSuchRange, OutcomeUnknown
+from multiraft.cluster import connect_cluster
+from multiraft.cluster.routing.direct import DirectProposal
+from multiraft.config import HostConfig
+from multiraft.errors import ProposalDropped
+from multiraft.kv.config import ServeConfig
+from multiraft.kv.machines import open_machines
+from multiraft.served.connection import Connection
+from multiraft.served.service import MACHINE_REQUESTS, ClusterService
+from tests.api.programs import until
+from tests.served.machines import Tally
+
+pytestmark = pytest.mark.slow
+
+
+class Odd(Tally):
+    """Its results and answers are of every kind."""
+
+    gate = None
+
+    def apply(self, entries):
+        counts = super().apply(entries)
+        return [self.result(entry.data, count) for entry, count in zip(entries, counts, strict=True)]
+
+    def query(self, request):
+        if request == "wait":
+            return self.gate.wait(60)
+        return self.result(request.encode(), 0) if isinstance(request, str) else super().query(request)
+
+    def result(self, data, count):
+        kinds = {b"abort": Abort(["no", count]).as_result(), b"object": object(), b"large": bytes(3 << 20)}
+        return kinds.get(data, (count, {"text": "é"}))
+
+
+@pytest.fixture(params=[False, True], ids=["inline", "blocking"])
+def machines(request, monkeypatch):
+    monkeypatch.setattr(Odd, "blocking", request.param)
+    return Odd
+
+
+@asynccontextmanager
+async def served(folder, machines, monkeypatch, *, is_direct=True):
+    """Yields a client, the service, and the calls that got a task."""
+    tasks, services, run, start = [], [], ClusterService.run, ClusterService.start
+
+    def counted(service, request, *more, **options):
+        tasks.extend([request] * isinstance(request, MACHINE_REQUESTS))
+        services.append(service)
+        return run(service, request, *more, **options)
+
+    config = HostConfig(data_dir=str(folder), listen="127.0.0.1:0", http="127.0.0.1:0")
+    with monkeypatch.context() as patch:
+        patch.setattr(ClusterService, "run", counted)
+        patch.setattr(ClusterService, "start", start if is_direct else lambda *_: False)
+        async with (
+            open_machines(ServeConfig(host=config, explicit_ranges=True), machines) as listening,
+            connect_cluster([listening.http]) as client,
+        ):
+            await client.create_range(b"a", b"m")
+            await client.query(b"a", b"a")
+            tasks.clear()
+            yield client, services[0], tasks
+            await until(lambda: not services[0]._running)
+            assert not services[0]._began
+
+
+async def outcomes_of_the_script(client):
+    outcomes = []
+
+    async def note(call):
+        try:
+            outcomes.append(await call)
+        except Exception as error:
+            outcomes.append((type(error), str(error)))
+        outcomes.append(client.leader_of(b"a") is not None)
+
+    for data in (b"", b"abort", b"object", b"large", b"malformed"):
+        await note(client.propose(b"a", data))
+        for _ in range(2):
+            await note(client.propose(b"b", data, idempotency_key=b"key " + data))
+        await note(client.query(b"a", data.decode()))
+    await note(client.propose(b"b", b"other", idempotency_key=b"key "))
+    await note(client.query(b"a", []))
+    await note(client.query(b"a", 7))
+    await note(client.query(b"a", [b"", None]))
+    await client.drop_range(b"a")
+    for key in (b"a", b"z"):
+        await note(client.propose(key, b""))
+        await note(client.propose(key, b"", idempotency_key="new"))
+        await note(client.query(key, key))
+    return outcomes
+
+
+async def test_both_paths_give_the_same_outcomes(tmp_path, machines, monkeypatch):
+    found = []
+    for is_direct in (True, False):
+        async with served(tmp_path / str(is_direct), machines, monkeypatch, is_direct=is_direct) as (
+            client,
+            *_,
+        ):
+            found.append(await outcomes_of_the_script(client))
+    assert found[0] == found[1]
+    assert found[0][:6:2] == [[1, {"text": "é"}]] * 3
+
+
+async def test_usual_calls_get_no_task_and_end_their_admission(tmp_path, machines, monkeypatch):
+    async with served(tmp_path, machines, monkeypatch) as (client, service, tasks):
+        await client.propose(b"a", b"")
+        await client.propose(b"a", b"", idempotency_key="once")
+        with pytest.raises(Abort):
+            await client.propose(b"a", b"abort")
+        assert await client.query(b"a", b"a") == 3
+        assert (tasks, service.admission.running) == ([], 0)
+        assert (await client.propose(b"a", b"", idempotency_key="once"))[0] == 2
+        assert (len(tasks), service.admission.running) == (1, 0)
+
+
+@pytest.mark.parametrize("then", ["repeated", "dropped", "no memory"])
+async def test_an_applied_proposal_with_a_key_is_never_called_not_applied(tmp_path, monkeypatch, then):
+    def lose_the_result(*_):
+        monkeypatch.undo()
+        if then == "dropped":
+            monkeypatch.setattr(service._node.cluster.router, "at_key", lambda *_, **__: refuse(NoSuchRange))
+        elif then == "no memory":
+            monkeypatch.setattr(Connection, "in_task", lambda *_: refuse(ProposalDropped))
+        raise OutcomeUnknown("the leader has changed")
+
+    def refuse(kind):
+        monkeypatch.undo()
+        raise kind("refused")
+
+    with pytest.MonkeyPatch.context() as patch:
+        async with served(tmp_path, Odd, patch) as (client, service, _):
+            monkeypatch.setattr(DirectProposal, "_step", lose_the_result)
+            # The client repeats the call after OutcomeUnknown, and would raise NoSuchRange.
+            assert (await client.propose(b"a", b"", idempotency_key="once"))[0] == 1
+            assert await client.query(b"a", b"a") == 1
+
+
+@pytest.mark.parametrize("is_sampled", [False, True])
+async def test_a_cancelled_proposal_that_is_still_queued_is_not_applied(tmp_path, monkeypatch, is_sampled):
+    async with served(tmp_path, Odd, monkeypatch) as (client, service, _):
+        router = service._node.cluster.router
+        group = router.host.group(router.ranges.find(b"a").group)
+        group.host.write_probe.free = int(is_sampled)
+        call = DirectProposal(group, b"a", None, b"")
+        call.start()
+        call.cancel()
+        assert (await client.propose(b"a", b""))[0] == 1
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+@pytest.mark.parametrize("leaves", ["the call", "the connection"])
+async def test_a_caller_that_leaves_ends_its_call(tmp_path, monkeypatch, is_direct, leaves):
+    monkeypatch.setattr(Odd, "blocking", True)
+    monkeypatch.setattr(Odd, "gate", threading.Event())
+    async with served(tmp_path, Odd, monkeypatch, is_direct=is_direct) as (client, service, _):
+        async with connect_cluster([service._host.upper.http_address]) as other:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(other.query, b"a", "wait")
+                await until(lambda: service._began)
+                if leaves == "the connection":
+                    monkeypatch.setattr(Connection, "_withdraw", lambda *_: None)
+                nursery.cancel_scope.cancel()
+            if leaves == "the call":
+                await until(lambda: not service._began)
+        await until(lambda: not service._began)
+        Odd.gate.set()
+        assert await client.query(b"a", b"a") == 0
