@@ -12,7 +12,7 @@ import time
 from datetime import datetime, timedelta
 from hashlib import shake_128
 from typing import Final, NoReturn
-from weakref import WeakSet
+from weakref import ref
 
 import attrs
 
@@ -188,7 +188,7 @@ class Call:
     """Time functions that have read the clock in the current statement, each with its arguments.
     `...` stands for any value."""
     rebuild: Rebuild = attrs.Factory(Rebuild)
-    cursors: WeakSet[sqlite3.Cursor] = attrs.Factory(WeakSet)
+    cursors: list[ref[sqlite3.Cursor]] = attrs.Factory(list)
     failure: Exception | None = None
     """Ends the call even if the application catches it: an `Abort`, `Again`, or a failure of this replica."""
     _draws: int = 0

@@ -5,12 +5,13 @@ from __future__ import annotations
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from functools import cache, partial
 from itertools import islice
 from operator import length_hint
 from typing import Any, Final, NoReturn, Self
+from weakref import ref
 
 from multiraft.database_errors import Abort
 from multiraft.runtime.asker import ASKER, Interrupted
@@ -27,6 +28,9 @@ PATH_BYTES: Final = 64 << 10
 """Replaces it in a long recursion that concatenates. Around a cycle, that would copy terabytes."""
 OBJECT_BYTES: Final = 48
 """Charged for each row and value that is fetched, beside its content."""
+CURSORS_MIN: Final = 1024
+"""From so many on, a call forgets the cursors that are gone."""
+FETCHES_TOO_MUCH: Final = "the call fetches more than max_bytes: use a LIMIT and several calls instead"
 CACHED_MAX: Final = 32
 CACHED_BYTES: Final = 4096
 """Of a cached statement's text, and of its last parameters, which it keeps."""
@@ -37,7 +41,7 @@ MIGRATION_STEPS: Final = 16
 
 
 class Connection(sqlite3.Connection):
-    """Works only within `lent`. The machine's own statements go through `own`.
+    """Works only within `lend`. The machine's own statements go through `own`.
 
     Attributes:
         growth_bytes: The limit on pages allows at most so much growth. None: it may allow more.
@@ -84,13 +88,13 @@ class Connection(sqlite3.Connection):
                 self._own_cached.pop(sql, None)
 
     def own_definition(self, sql: str) -> None:
-        """Create or drop a table of ours, within `lent`."""
+        """Create or drop a table of ours, within `lend`."""
         self._current().changes_connection = True
         self.own(sql)
         self._forget()
 
     def begin_batch(self) -> None:
-        """Within `lent`: all statements of this call were fixed before it began, like those of a script."""
+        """Within `lend`: all statements of this call were fixed before it began, like those of a script."""
         self._current().is_in_script = True
 
     def own_script(self, sql: str) -> None:
@@ -124,9 +128,8 @@ class Connection(sqlite3.Connection):
         self._cached.clear()
         self.schema = Schema(self.own_rows)
 
-    @contextmanager
-    def lent(self, call: Call) -> Iterator[None]:
-        """Around the application's code. Its SQL errors become `Abort`."""
+    def lend(self, call: Call, hook: Callable[[Connection, Any], object], argument: object) -> object:
+        """Call the application's code. Its SQL errors become `Abort`."""
         if not (call.has_new_rules or self.refuses_counters):
             self.refuses_counters = True
             for name in rules.COUNTERS:
@@ -136,7 +139,7 @@ class Connection(sqlite3.Connection):
         if asker := call.is_read and ASKER.get():
             asker.set_interrupt(partial(self._interrupt, call))
         try:
-            yield
+            result = hook(self, argument)
         except Exception as error:
             if isinstance(error, sqlite3.ProgrammingError) or code_of(error) in WRONG_SQL:
                 call.fail(Abort(str(error)))
@@ -146,8 +149,9 @@ class Connection(sqlite3.Connection):
                 asker.set_interrupt(None)
             self._call, self.row_factory, self.text_factory = None, None, str
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, length)
-            for cursor in call.cursors:
-                cursor.close()
+            for each in call.cursors:
+                if (cursor := each()) is not None:
+                    cursor.close()
             call.statement = Statement()  # a traceback may keep the call
             if call.changes_connection:
                 self._forget()
@@ -156,6 +160,7 @@ class Connection(sqlite3.Connection):
             raise call.failure
         if call.has_begun:
             raise Abort(rules.UNPAIRED)
+        return result
 
     def _interrupt(self, call: Call) -> None:
         """In another thread. Between two ticks, steps on large values can take many seconds."""
@@ -401,7 +406,10 @@ class Connection(sqlite3.Connection):
         if factory is not sqlite3.Cursor:
             raise sqlite3.ProgrammingError("other cursors are not checked: use row_factory instead")
         cursor = super().cursor(Cursor)
-        self._current().cursors.add(cursor)
+        cursors = self._current().cursors
+        if len(cursors) >= CURSORS_MIN and len(cursors).bit_count() == 1:  # each time that they have doubled
+            cursors[:] = [each for each in cursors if each() is not None]
+        cursors.append(ref(cursor))
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
@@ -452,8 +460,9 @@ class Cursor(sqlite3.Cursor):
         if _may_have_names(sql) and not isinstance(parameters, dict) and hasattr(parameters, "__getitem__"):
             sql, _ = text.numbered(sql)
         self.connection._start(super().execute, sql, parameters)
-        call, columns = self.connection._current(), [each[0] for each in (self.description or ())[:3]]
-        if columns == ["addr", "opcode", "p1"] and not call.is_read:  # the authorizer is not asked
+        call, columns = self.connection._current(), self.description
+        # The authorizer is not asked about EXPLAIN.
+        if not call.is_read and columns and [each[0] for each in columns[:3]] == ["addr", "opcode", "p1"]:
             call.fail(Abort("EXPLAIN differs between replicas: use it in a query instead"))
         return self
 
@@ -496,10 +505,7 @@ class Cursor(sqlite3.Cursor):
             row = self.connection._step(super().__next__)
         finally:
             self.row_factory = factory
-        call.fetched_bytes += OBJECT_BYTES * (1 + len(row))
-        call.fetched_bytes += sum(len(each) for each in row if isinstance(each, (str, bytes)))
-        if call.fetched_bytes > call.bytes_max:
-            call.fail(Abort("the call fetches more than max_bytes: use a LIMIT and several calls instead"))
+        _count_fetched(call, row)
         return row if factory is None else factory(self, row)
 
     def fetchone(self) -> Any:
@@ -510,7 +516,29 @@ class Cursor(sqlite3.Cursor):
         return [*islice(self, None if size < 0 else size)]
 
     def fetchall(self) -> list[Any]:
-        return [*self]
+        if self.row_factory is not None:
+            return [*self]
+        rows: list[Any] = self.connection._step(self._fetch_rest)
+        return rows
+
+    def _fetch_rest(self) -> list[Any]:
+        call, rows = self.connection._current(), []
+        for row in iter(super().fetchone, None):
+            _count_fetched(call, row)
+            if call.failure is not None:  # another thread has interrupted it
+                raise call.failure
+            rows.append(row)
+        return rows
+
+
+def _count_fetched(call: Call, row: tuple[object, ...]) -> None:
+    size = OBJECT_BYTES * (1 + len(row))
+    for each in row:
+        if isinstance(each, (str, bytes)):
+            size += len(each)
+    call.fetched_bytes += size
+    if call.fetched_bytes > call.bytes_max:
+        call.fail(Abort(FETCHES_TOO_MUCH))
 
 
 def _is_command(statement: Statement, table: str) -> bool:

@@ -10,7 +10,7 @@ import tempfile
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import cache, partial
 from pathlib import Path
 from typing import Final
@@ -76,20 +76,29 @@ class File:
     def applied_index(self, index: int) -> None:
         self._index = index
 
-    @contextmanager
-    def connection(self, *, with_counters: bool = False) -> Iterator[Connection]:
+    def connection(self, *, with_counters: bool = False) -> AbstractContextManager[Connection]:
         """What is not committed within the block is rolled back. `with_counters`: see `rules.COUNTERS`."""
-        with self._lock:
-            if with_counters and self._db is not None and self._db.refuses_counters:
-                self.close()
+        if with_counters and (db := self._db) is not None and db.refuses_counters:
+            self.close()
+        return self  # which is cheaper than a generator
+
+    def __enter__(self) -> Connection:
+        self._lock.acquire()
+        try:
             db = self._db = self._db or self._connect()
-            _open.pop(self, None)
-            _open[self] = None
-            try:
-                yield db
-            finally:
-                if db.in_transaction:
-                    db.own("ROLLBACK")
+        except BaseException:
+            self._lock.release()
+            raise
+        _open.pop(self, None)
+        _open[self] = None
+        return db
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            if (db := self._db) is not None and db.in_transaction:
+                db.own("ROLLBACK")
+        finally:
+            self._lock.release()
 
     @contextmanager
     def with_native_dates(self) -> Iterator[Connection]:

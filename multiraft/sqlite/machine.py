@@ -5,7 +5,6 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -178,8 +177,7 @@ class SqliteMachine(StateMachine):
         before = rebuilds.violations(db.own_rows, db.schema) if call.modes.keys_off else None
         _begin(db, entry)
         try:
-            with db.lent(call):
-                result = self.write(db, entry)
+            result = db.lend(call, self.write, entry)
         except Abort:
             rebuilds.check_failure(call)
             raise
@@ -225,32 +223,32 @@ class SqliteMachine(StateMachine):
 
     def __query(self, request: Any, modes: Modes) -> object:
         """It needs no transaction, as no write overlaps with it."""
-        with self.__reading(modes) as db:
-            if modes.is_guarded:
-                db.own_script("PRAGMA query_only = ON; BEGIN")
-            try:
-                with db.lent(call := self.__call(None, modes)):
-                    result = self.read(db, request)
-            finally:
+        file, call = self.__file, self.__call(None, modes)
+        try:
+            with file.with_native_dates() if modes.has_native_dates else file.connection() as db:
                 if modes.is_guarded:
-                    db.own("PRAGMA query_only = OFF")
+                    db.own_script("PRAGMA query_only = ON; BEGIN")
+                try:
+                    result = db.lend(call, self.read, request)
+                finally:
+                    if modes.is_guarded:
+                        db.own("PRAGMA query_only = OFF")
+        except sqlite3.DatabaseError as error:
+            self.__note_damage(error)
+            raise
         return _without_rows(result) if call.has_row_factory else result
 
     def find_receipt(self, receipt_id: bytes, /) -> Any:
-        with self.__reading() as db:
-            return db.own("SELECT data FROM multiraft_receipts WHERE id = ?", receipt_id)
-
-    @contextmanager
-    def __reading(self, modes: Modes = FIRST) -> Iterator[Connection]:
         try:
-            with (
-                self.__file.with_native_dates() if modes.has_native_dates else self.__file.connection() as db
-            ):
-                yield db
+            with self.__file.connection() as db:
+                return db.own("SELECT data FROM multiraft_receipts WHERE id = ?", receipt_id)
         except sqlite3.DatabaseError as error:
-            if code_of(error) == sqlite3.SQLITE_CORRUPT:
-                self.__damage = error
+            self.__note_damage(error)
             raise
+
+    def __note_damage(self, error: sqlite3.DatabaseError) -> None:
+        if code_of(error) == sqlite3.SQLITE_CORRUPT:
+            self.__damage = error
 
     def sync(self) -> None:
         self.__file.sync()
