@@ -227,6 +227,28 @@ async def test_three_replicas_fit_beside_long_keys(browser: Browser, tmp_path: P
 
 
 @pytest.mark.release
+async def test_the_hosts_table_fits_while_a_host_is_down(browser: Browser, tmp_path: Path) -> None:
+    """In a window of 1,300 pixels, without scrolling sideways."""
+
+    def of(name: str, *join: str) -> ClusterConfig:
+        host = HostConfig(data_dir=str(tmp_path / name), listen="127.0.0.1:0", http="127.0.0.1:0")
+        return ClusterConfig(host=host, zone="eu-west-1a", join=join)
+
+    def watch(page: Any) -> None:
+        page.set_viewport_size({"width": 1300, "height": 900})
+        page.goto(f"http://{first.host.http_address}/")
+        playwright.expect(page.locator("#host-head")).to_contain_text("Version")
+        playwright.expect(page.locator("#host-rows")).to_contain_text("unreachable for")
+        assert page.locator("#hosts .scroll").evaluate("box => box.scrollWidth - box.clientWidth") == 0
+
+    async with open_cluster(of("a"), lambda _: Ledger()) as first:
+        await first.configure(copies=1, paused=True)
+        async with open_cluster(of("b", first.host.address), lambda _: Ledger()):
+            pass
+        await browser.look(watch)
+
+
+@pytest.mark.release
 async def test_a_host_without_replicas_shows_the_hot_range_and_the_machines(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

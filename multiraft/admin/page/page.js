@@ -331,7 +331,7 @@ function drawHosts(health) {
     if (zones) row.append(distinct((host) => host.zone));
     return row;
   };
-  const hostLine = (host) => line(`${host.number ? `${host.number} · ` : ""}${host.address}${host.address === hostAddress ? " (this host)" : ""}`, hostState(host), [host]);
+  const hostLine = (host) => line(`${host.number ? `${host.number}\u00a0·\u00a0` : ""}${host.address}${host.address === hostAddress ? " (this\u00a0host)" : ""}`, hostState(host), [host]);
   const focused = document.activeElement?.dataset.machine;
   replace($("host-rows"), places.flatMap(({ name, hosts }) => {
     if (!health.machines) return hosts.map(hostLine);
