@@ -86,7 +86,10 @@ NOT_FOR_PROGRAMS = {
         "awaited check_running has_say leader_changed limit makes_room members_changed set_removed stop warn "
         "watch_leader"
     ),
-    "Host": "dismissed keep met wait_links",
+    "Host": (
+        "create_replica deletion_failure dismissed drop_replica hosts_of is_changing keep keys_being_deleted "
+        "machine_warnings missed_ticks never_had slow_groups stopped_at try_restore"
+    ),
 }
 """What the parts of a host have of each other. So are the slots of all classes but those of attrs."""
 
