@@ -72,7 +72,7 @@ OPT_INS = {
 }
 """For each hook that a release lacked: what an application sets before the engine uses that name."""
 SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
-"""Where 56a5f20c contradicts the first release; see docs/upgrading.md."""
+"""Where 56a5f20c contradicts the first release; see docs/older-releases.md."""
 
 
 def extract(release, folder):
