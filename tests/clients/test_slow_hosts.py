@@ -51,6 +51,7 @@ def delay(service, monkeypatch, seconds_for):
 
     real = service._run
     monkeypatch.setattr(service, "_run", run)
+    monkeypatch.setattr(service, "start", lambda *_: False)  # only a task can sleep
 
 
 @WAYS

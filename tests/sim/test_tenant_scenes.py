@@ -83,6 +83,7 @@ def lose_next_reply(scene, monkeypatch, method, meanwhile):
 
     real = ClusterService._run
     monkeypatch.setattr(ClusterService, "_run", run)
+    monkeypatch.setattr(ClusterService, "start", lambda *_: False)  # every call comes to `_run`
 
 
 def test_a_keyed_write_stays_in_doubt_if_its_repeat_is_refused(play, monkeypatch):
