@@ -388,6 +388,15 @@ def speed() -> str:
         rate = about("aging", "per_second", state="aged")
         name = "Engine: small writes in {groups:,} groups, after {age:,} writes"
         rows.append([name.format_map(newest("aging")[0]["row"]), rate, ""])
+    with suppress(NotRecorded):
+        rate = about("served", "per_second", groups=48, load="1,024 in flight", source="served")
+        rows.append(["Served state machine: small writes from one client", rate, ""])
+    for workload in ("insert", "read"):
+        with suppress(NotRecorded):
+            rate, ratio = (
+                about("sql", each, workload=workload, tenants=50) for each in ("per_second", "ratio")
+            )
+            rows.append([f"SQL: {workload}s in 50 tenants from one client", rate, f"{ratio} times its rate"])
     for workload, name in (("put", "puts"), ("batch", "transfers between two ranges")):
         for layout, clients in (("one", "one client"), ("spread", "three clients")):
             with suppress(NotRecorded):
