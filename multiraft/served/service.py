@@ -21,10 +21,10 @@ from multiraft.cluster.routing.direct import (
     DirectProposal,
     DirectProposalOnce,
     DirectQuery,
+    Resume,
     replica_for,
 )
 from multiraft.cluster.routing.parts import ask_range, probable_end
-from multiraft.cluster.routing.verbs import propose_once
 from multiraft.database_errors import unless_aborted
 from multiraft.engine.groups.admission import Ticket
 from multiraft.engine.groups.group import Group
@@ -120,25 +120,21 @@ class ClusterService(BaseService):
             return False
         direct, key = _Direct(self, asked, pending, group), asked.key
         if isinstance(asked, requests.Query):
-            direct.start(DirectQuery(group, key, direct, asked.request))
+            direct.start(DirectQuery(group, key, direct, asked.request, router))
         elif asked.idempotency_key is None:
             direct.start(DirectProposal(group, key, direct, asked.data))
         else:
             direct.start(DirectProposalOnce(group, key, direct, asked.data, router, asked.idempotency_key))
         return True
 
-    async def run(
-        self, request: Message, _owned: object = None, /, doubt: OutcomeUnknown | None = None
-    ) -> Any:
-        """`doubt` is the outcome of an attempt at a proposal with an idempotency key."""
+    async def run(self, request: Message, _owned: object = None, /, resume: Resume | None = None) -> Any:
+        """`resume` gets the result of a proposal or query that has begun without a task."""
         self.note_start(request)
         try:
-            if doubt is None:
+            if resume is None:
                 return await self._run(request)
-            assert isinstance(request, requests.Propose)
-            key, router = request.key, self._node.cluster.router
-            result = await propose_once(router, key, request.data, request.idempotency_key, doubt)
-            return self._located(key, unless_aborted(result))
+            assert isinstance(request, (requests.Propose, requests.Query))
+            return self._located(request.key, unless_aborted(await resume()))
         except Exception as error:
             if (reported := _as_reported(error)) is error:
                 raise
@@ -276,10 +272,10 @@ class _Direct:
         self._end().end()
         self._pending.fail(_as_reported(error))
 
-    def reroute(self, doubt: OutcomeUnknown | None) -> None:
+    def reroute(self, resume: Resume | None, doubt: OutcomeUnknown | None) -> None:
         ticket = self._end()
         try:
-            self._pending.in_task(partial(self._service.run, self._request, doubt=doubt))
+            self._pending.in_task(partial(self._service.run, self._request, resume=resume))
         except ProposalDropped as error:
             ticket.end()
             self._pending.fail(doubt or error)

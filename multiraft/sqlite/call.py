@@ -191,6 +191,7 @@ class Call:
     cursors: list[ref[sqlite3.Cursor]] = attrs.Factory(list)
     failure: Exception | None = None
     """Ends the call even if the application catches it: an `Abort`, `Again`, or a failure of this replica."""
+    _cursors_max: int = 1024
     _draws: int = 0
     _now: str = ""
     _watched_at: int = TICK_STEPS
@@ -203,6 +204,13 @@ class Call:
     @property
     def has_revised_rules(self) -> bool:
         return self.is_read or (self.moment is not None and self.moment.format >= FORMAT_REVISED)
+
+    def add_cursor(self, cursor: sqlite3.Cursor) -> None:
+        """Those that are gone are forgotten now and then, which is cheaper than a `WeakSet`."""
+        if len(self.cursors) >= self._cursors_max:
+            self.cursors = [each for each in self.cursors if each() is not None]
+            self._cursors_max = max(self._cursors_max, 2 * len(self.cursors))
+        self.cursors.append(ref(cursor))
 
     def fail(self, error: Exception) -> NoReturn:
         self.failure = self.failure or error

@@ -11,7 +11,6 @@ from functools import cache, partial
 from itertools import islice
 from operator import length_hint
 from typing import Any, Final, NoReturn, Self
-from weakref import ref
 
 from multiraft.database_errors import Abort
 from multiraft.runtime.asker import ASKER, Interrupted
@@ -28,8 +27,6 @@ PATH_BYTES: Final = 64 << 10
 """Replaces it in a long recursion that concatenates. Around a cycle, that would copy terabytes."""
 OBJECT_BYTES: Final = 48
 """Charged for each row and value that is fetched, beside its content."""
-CURSORS_MIN: Final = 1024
-"""From so many on, a call forgets the cursors that are gone."""
 FETCHES_TOO_MUCH: Final = "the call fetches more than max_bytes: use a LIMIT and several calls instead"
 CACHED_MAX: Final = 32
 CACHED_BYTES: Final = 4096
@@ -406,10 +403,7 @@ class Connection(sqlite3.Connection):
         if factory is not sqlite3.Cursor:
             raise sqlite3.ProgrammingError("other cursors are not checked: use row_factory instead")
         cursor = super().cursor(Cursor)
-        cursors = self._current().cursors
-        if len(cursors) >= CURSORS_MIN and len(cursors).bit_count() == 1:  # each time that they have doubled
-            cursors[:] = [each for each in cursors if each() is not None]
-        cursors.append(ref(cursor))
+        self._current().add_cursor(cursor)
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:

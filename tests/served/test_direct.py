@@ -8,11 +8,15 @@ import trio
 
 from multiraft import Abort, NoSuchRange, OutcomeUnknown
 from multiraft.cluster import connect_cluster
+from multiraft.cluster.machine import answers
+from multiraft.cluster.requests import Query
 from multiraft.cluster.routing.direct import DirectProposal
 from multiraft.config import HostConfig
+from multiraft.engine.groups.machine_pool import SlowTurns
 from multiraft.errors import ProposalDropped
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.machines import open_machines
+from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.served.connection import Connection
 from multiraft.served.service import MACHINE_REQUESTS, ClusterService
 from tests.api.programs import until
@@ -154,6 +158,7 @@ async def test_a_cancelled_proposal_that_is_still_queued_is_not_applied(tmp_path
         call = DirectProposal(group, b"a", None, b"")
         call.start()
         call.cancel()
+        assert group.host.write_probe.free == is_sampled, "or the host would soon measure no more writes"
         assert (await client.propose(b"a", b""))[0] == 1
 
 
@@ -175,3 +180,39 @@ async def test_a_caller_that_leaves_ends_its_call(tmp_path, monkeypatch, is_dire
         await until(lambda: not service._began)
         Odd.gate.set()
         assert await client.query(b"a", b"a") == 0
+
+
+async def test_a_slow_query_without_a_turn_is_interrupted_once(tmp_path, monkeypatch):
+    def query(_machine, request):
+        runs.append(request)
+        if request == "slow" and not ASKER.get().may_be_slow():
+            raise Interrupted
+        return request
+
+    async def ask():
+        assert await client.query(b"a", "slow") == "slow"
+
+    runs = []
+    monkeypatch.setattr(Odd, "query", query)
+    async with served(tmp_path, Odd, monkeypatch) as (client, service, _):
+        pool = service._node.cluster.router.host.group(service.owner_of(Query(b"a", 0, False))).host.pool
+        turns = pool.slow_turns = SlowTurns(1)
+        assert turns.try_take("another")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask)
+            await until(lambda: turns._waiting)
+            turns.leave("another")
+        assert (runs.count("slow"), turns._holders) == (2, set())
+
+
+async def test_one_pass_builds_no_more_large_answers_than_the_budget_has(tmp_path, monkeypatch):
+    async def ask():
+        assert len(await client.query(b"a", "large")) == 3 << 20
+
+    monkeypatch.setattr(answers, "BUDGET_BYTES", 1 << 20)
+    async with served(tmp_path, Odd, monkeypatch) as (client, _, tasks):
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(ask)
+        assert tasks, "some were deferred"
+        await until(lambda: not answers._budget.get().held)

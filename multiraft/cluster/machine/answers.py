@@ -78,6 +78,16 @@ class BudgetedQuery:
                     budget.shares.charge(self._group, size)
         return answer
 
+    @property
+    def held_bytes(self) -> int:
+        return self._size
+
+    def anew(self) -> BudgetedQuery:
+        """To submit again after this one was released. If it has proved slow, it first waits for a turn."""
+        query = BudgetedQuery(self._group, self._request, self._turns)
+        query._is_slow = self._is_slow
+        return query
+
     def may_be_slow(self) -> bool:
         """Implements `Asker`."""
         with self._budget.lock:  # or it could take a turn after `release`

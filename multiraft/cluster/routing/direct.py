@@ -6,7 +6,11 @@ only its usual course. At anything else the call is *rerouted*: its caller repea
 
 from __future__ import annotations
 
-from typing import Any, Protocol, cast
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+import trio
 
 from multiraft.cluster.machine.answers import DEFERRED, BudgetedQuery
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Guarded
@@ -14,18 +18,33 @@ from multiraft.cluster.machine.receipts import Lookup, Stored, Token, would_lose
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.cluster.routing.moments import packed, takes_moments_now, wants_moments
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.routing.verbs import DROPPED, lacks_state, once_arguments, reworded
+from multiraft.cluster.routing.verbs import (
+    DROPPED,
+    answer_deferred,
+    lacks_state,
+    once_arguments,
+    propose_once,
+    reworded,
+)
 from multiraft.cluster.routing.wire import is_elsewhere, plain
 from multiraft.database_errors import unless_aborted
 from multiraft.engine.groups.group import Group
-from multiraft.errors import OutcomeUnknown
+from multiraft.errors import MultiraftError, OutcomeUnknown
+
+LARGE_BYTES: Final = 16 << 10
+"""Such an answer keeps its part of the budget until the pass is over."""
+
+Resume = Callable[[], Awaitable[object]]
 
 
 class Caller(Waiter, Protocol):
     """Gets one of its three calls, unless it cancels. They come within a pass, and must not raise."""
 
-    def reroute(self, doubt: OutcomeUnknown | None) -> None:
-        """Nothing was done, unless `doubt` says otherwise. Only an idempotent call gets one."""
+    def reroute(self, resume: Resume | None, doubt: OutcomeUnknown | None) -> None:
+        """Have a task await `resume`, or else make the whole call again.
+
+        Nothing was done, unless `doubt` says otherwise. Only an idempotent call gets one.
+        """
 
 
 def replica_for(router: Router, key: bytes, *, may_write: bool) -> Group | None:
@@ -80,9 +99,9 @@ class DirectCall:
         was_listening, self.listening = self.listening, False
         return was_listening
 
-    def _reroute(self, doubt: OutcomeUnknown | None = None) -> None:
+    def _reroute(self, resume: Resume | None = None, doubt: OutcomeUnknown | None = None) -> None:
         if self._end():
-            self._caller.reroute(doubt)
+            self._caller.reroute(resume, doubt)
 
     def _answer(self, result: object) -> None:
         if self._end():
@@ -102,7 +121,7 @@ class DirectProposal(DirectCall):
 
     def cancel(self) -> None:
         if self._queued is not None:
-            self._group.proposals.withdraw(self._queued)
+            self._group.host.withdraw(self._group, self._queued)
         self._end()
 
     def _end(self) -> bool:
@@ -173,7 +192,8 @@ class DirectProposalOnce(DirectProposal):
 
     def fail(self, error: Exception) -> None:
         if isinstance(error, OutcomeUnknown):
-            self._reroute(error)
+            arguments = self._router, self._key, self._data, self._idempotency_key, error
+            self._reroute(partial(propose_once, *arguments), error)
         else:
             super().fail(error)
 
@@ -181,32 +201,51 @@ class DirectProposalOnce(DirectProposal):
 class DirectQuery(DirectCall):
     """A linearizable one: first the barrier, then the answer."""
 
-    __slots__ = ("_budgeted", "_request")
+    __slots__ = ("_budgeted", "_request", "_router")
 
-    def __init__(self, group: Group, key: bytes, caller: Caller, request: object) -> None:
+    def __init__(self, group: Group, key: bytes, caller: Caller, request: object, router: Router) -> None:
         super().__init__(group, key, caller)
-        self._request = request
+        self._request, self._router = request, router
         self._budgeted: BudgetedQuery | None = None
         """Once it has passed the barrier."""
 
     def _start(self) -> None:
-        self._request, turns = plain(self._request), self._group.host.pool.slow_turns
-        if turns is not None and turns.are_taken():  # if it is slow, it would be interrupted twice
-            self._reroute()
-        else:
-            self._group.start_barrier(self)
+        self._request = plain(self._request)
+        self._group.start_barrier(self)
 
     def _step(self, value: object) -> None:
         group = self._group
         if self._budgeted is None:
             self._budgeted = BudgetedQuery(group, (self._key, self._request), group.host.pool.slow_turns)
             group.host.run_query(group, self._budgeted, self)
-        elif value is DEFERRED or value is NOT_MINE or group.membership.sealed:
+        elif value is DEFERRED:
+            self._reroute(partial(self._resume, self._budgeted))
+        elif value is NOT_MINE or group.membership.sealed:
             self._reroute()
         else:
             self._answer(unless_aborted(plain(value)))
 
+    async def _resume(self, deferred: BudgetedQuery) -> object:
+        """If it started afresh, a slow query would take a thread without a turn for a second time."""
+        budgeted = deferred.anew()
+        try:
+            value = await answer_deferred(self._group, budgeted)
+        except MultiraftError as error:
+            if not is_elsewhere(error):
+                raise
+            value = NOT_MINE
+        finally:
+            budgeted.release()
+        if value is NOT_MINE or self._group.membership.sealed:
+            return await self._router.at_key(
+                self._key, "query", [self._key, self._request, False], again=True
+            )
+        return plain(value)
+
     def _end(self) -> bool:
-        if self.listening and self._budgeted is not None:
-            self._budgeted.release()  # which also interrupts it
+        if self.listening and (budgeted := self._budgeted) is not None:
+            if budgeted.held_bytes < LARGE_BYTES:
+                budgeted.release()  # which also interrupts it
+            else:  # or one pass would build and encode the answers of all waiting queries
+                trio.lowlevel.current_trio_token().run_sync_soon(budgeted.release)
         return super()._end()

@@ -159,14 +159,19 @@ async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = 
     budgeted = BudgetedQuery(group, request, group.host.pool.slow_turns)
     try:
         answer = await (group.local_query if stale else group.query)(budgeted)
-        if answer is DEFERRED:
-            async with budgeted.retrying():
-                while answer is DEFERRED:  # it has passed the barrier, so any later state will do
-                    await budgeted.wait_turn()
-                    answer = NOT_MINE if group.restoring else await group.local_query(budgeted)
-        return answer
+        return await answer_deferred(group, budgeted) if answer is DEFERRED else answer
     finally:
         budgeted.release()
+
+
+async def answer_deferred(group: Group, budgeted: BudgetedQuery) -> object:
+    """It has passed the barrier, so any later state will do."""
+    answer = DEFERRED
+    async with budgeted.retrying():
+        while answer is DEFERRED:
+            await budgeted.wait_turn()
+            answer = NOT_MINE if group.restoring else await group.local_query(budgeted)
+    return answer
 
 
 def _may_have_split(group: Group) -> bool:

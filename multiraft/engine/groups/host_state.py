@@ -335,6 +335,12 @@ class HostState:
         self.mark_dirty(group)
         return waiter
 
+    def withdraw(self, group: Group, queued: Waiter) -> None:
+        """The caller of `queue_for` has left. A proposal that is still queued then gets no outcome."""
+        if isinstance(queued, MeasuredCall):
+            queued.give_up()
+        group.proposals.withdraw(queued)
+
     def mark_dirty(self, group: Group) -> None:
         """The group has work: the next pass looks at it."""
         if not group.dirty:

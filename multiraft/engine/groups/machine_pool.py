@@ -70,10 +70,6 @@ class SlowTurns:
         for on_slow in slow:
             on_slow()
 
-    def are_taken(self) -> bool:
-        """Whether a further slow query would have to wait."""
-        return len(self._holders) >= self._count
-
     def try_take(self, query: object) -> bool:
         """In any thread."""
         with self._lock:

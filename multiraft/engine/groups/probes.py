@@ -115,6 +115,9 @@ class MeasuredCall:
     def listening(self) -> bool:
         return listens(self._waiter)
 
+    def give_up(self) -> None:
+        self._measured.end(GAVE_UP)
+
     def resolve(self, value: object) -> None:
         self._measured.end(None)
         self._waiter.resolve(value)
