@@ -10,9 +10,9 @@ from multiraft.values cimport loads
 @cython.final
 cdef class ShortAttempts:
     cdef public Sender sender
-    cdef public dict active
-    cdef public list _answered
-    cdef public object running, finish, take_over, _standby
+    cdef public dict active, waiting
+    cdef public list _answered, _granted
+    cdef public object running, finish, take_over, _after_wait, _standby
 
     cpdef answered(self, _Entry entry)
 
@@ -23,7 +23,7 @@ cdef class ShortAttempt:
     cdef public Request request
     cdef public Window window
     cdef public Work own
-    cdef public Py_ssize_t _awaited
+    cdef public Py_ssize_t _awaited, _repeats
     cdef public bint has_prepared
     cdef public dict spans, results
     cdef public list unprepared
@@ -33,14 +33,17 @@ cdef class ShortAttempt:
     cpdef _leave(self)
     cpdef _send(self, entry, part)
     cpdef Body _body(self, Work work, token, max_bytes)
-    cpdef bint _may_send(self, range_, Body body, more_bytes)
+    cpdef bint _fits(self, range_, Body body, more_bytes)
     cpdef _prepare(self)
+    cpdef _send_prepares(self, parts)
     cpdef _prepared(self, Work work, answer)
+    cpdef _prepare_again(self)
     cpdef bint _commits(self)
     cpdef _decided(self, answer)
     cpdef _resolved(self, span, covered)
 
 cpdef bint _is_success(answer)
+cpdef bint _has_met_lock(answer)
 
 @cython.final
 cdef class _Entry:
