@@ -11,7 +11,7 @@ import pytest
 
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.logged import freezes_of, may_merge
-from multiraft.engine.groups.members import Change
+from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.engine.groups.unions import Freeze, Merging, Thaw, Unite
 from multiraft.errors import GroupFailed, GroupMerged, MembershipRejected, SnapshotUnavailable
 from multiraft.interfaces import StateMachine
@@ -31,13 +31,14 @@ class Taking(Journal):
 
 
 def hear(
-    host: BenchHost, group: Group, what: bytes | Merging, *, committed: bool = True, commit: int = 0
+    host: BenchHost, group: Group, what: bytes | Merging | Change, *, committed: bool = True, commit: int = 0
 ) -> int:
     """Member 2 sends an entry, a proposal or a step of the merge; its index. `commit`: only up to there."""
     last = group.raft.last_index
     kind, payload = EntryKind.NORMAL, what
     if not isinstance(what, bytes):
-        kind, payload = EntryKind.CONF_CHANGE_V2, Change(merging=what).conf_change().encode()
+        change = what if isinstance(what, Change) else Change(merging=what)
+        kind, payload = EntryKind.CONF_CHANGE_V2, change.conf_change().encode()
     assert isinstance(payload, bytes)
     run = Run.of([payload], kind, first=last + 1, term=TERM, origin=2, sequence=last)
     fields = {"index": last, "log_term": group.log.term(last), "commit": commit or last + committed}
@@ -127,6 +128,18 @@ def test_a_forced_right_group_goes_on_where_the_left_one_is_not() -> None:
     new = force(host, right)
     go_on(host)
     assert new.status().frozen is None
+
+
+def test_a_replica_that_missed_its_thaw_may_go_once_the_left_group_has_given_up_the_merge():
+    host, left, right, _ = frozen_pair()
+    merges, own = host.scheduler.splits.merges, left.membership.members[left.member_id]
+    hear(host, left, Change((Step(Verb.UPDATE, own.id, own.address),), 0))
+    assert right.status().frozen == LEFT
+    merges.check_may_go(right)
+    hear(host, right, Thaw(), commit=right.applied)
+    hear(host, right, Freeze(LEFT, left.generation, left.membership.version, (1, 2, 3)), commit=right.applied)
+    with pytest.raises(MembershipRejected, match="needs this replica"):
+        merges.check_may_go(right)
 
 
 def test_a_left_member_that_joined_after_the_freeze_does_not_need_the_right_replica():

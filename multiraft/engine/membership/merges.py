@@ -300,7 +300,13 @@ class Merges:
         freeze = right.membership.frozen
         if freeze is None or (left := self._host.groups.get(freeze.left)) is None:
             return
-        if left.failed is left.removed is right.removed is None and may_merge(left, [freeze]):
+        if not (left.failed is left.removed is right.removed is None and may_merge(left, [freeze])):
+            return
+        # A replica that has missed the thaw may never hear of it: the others go when the group is dropped.
+        freezes = (
+            freezes_of(right) if right.failed is None else [freeze]
+        )  # a stopped one's log may be damaged
+        if not all(Testimony.of(left).spares(right, each) for each in freezes):
             raise MembershipRejected(
                 f"group {right.id} is merging into group {left.id}, which needs this replica"
             )
