@@ -11,7 +11,6 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
@@ -42,6 +41,8 @@ SPANS_MAX: Final = 16
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
 COMMON: Final = (Ping, Greet, Cancel, Withdraw, AskForHints, ListHosts)
+IS_NEAR: Final = ContextVar("is_near", default=False)
+"""For `ListHosts`: the client runs on this machine, and is not behind a tunnel or a proxy that does."""
 CLIENT: Final = ContextVar[str | None]("client", default=None)
 """The IP address that the current request came from."""
 
@@ -163,7 +164,7 @@ class BaseService(ABC):
         }
 
     async def _hosts(self) -> dict[str, str | None]:
-        return await self.guide.all_addresses(is_near=is_loopback(CLIENT.get() or ""))
+        return await self.guide.all_addresses(is_near=IS_NEAR.get())
 
     @contextmanager
     def _poll(self, seconds: float) -> Iterator[trio.CancelScope]:

@@ -31,9 +31,9 @@ from multiraft.engine.host.unexpected import log_unexpected
 from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.remote import wire
 from multiraft.remote.frames import BATCH_BYTES, NOT_READ, Frames
-from multiraft.remote.messages import AskForHints, Cancel, Message, Withdraw
+from multiraft.remote.messages import AskForHints, Cancel, ListHosts, Message, Withdraw
 from multiraft.runtime.poller import Standby
-from multiraft.served.base import SLOW_DOWN_S, BaseService, Cancellable, Sessions
+from multiraft.served.base import IS_NEAR, SLOW_DOWN_S, BaseService, Cancellable, Sessions
 from multiraft.served.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.values import dumps
 
@@ -306,7 +306,9 @@ class Connection:
     async def _result(self, request: _Request) -> Any:
         if request.run is not None:
             return await request.run()
-        if not isinstance(message := request.message, Cancel):
+        if isinstance(message := request.message, ListHosts):
+            IS_NEAR.set(self._guided is not None and self._guided.is_near)
+        if not isinstance(message, Cancel):
             return await self._service.run(message, self._sessions)
         if (other := self._requests.get(message.id)) is not None:
             other.listening = False

@@ -161,7 +161,8 @@ class Guide:
                 if not self.host.is_silent(each) and self._addresses.get(each, (None,))[0] is None:
                     nursery.start_soon(self._ask, each, trio.current_time())
         found = {each: self.address_of(each, is_near=is_near) for each in others}
-        return found | {self.host.address: self.own_address()}
+        own = self.own_address()
+        return found | {self.host.address: own if own and (is_near or not _is_local(split(own)[0])) else None}
 
     async def _ask(self, leader: str, now: float) -> None:
         address = None
@@ -179,7 +180,7 @@ class Guided:
     """
 
     def __init__(self, guide: Guide, *, may_stay: bool, is_near: bool) -> None:
-        self._guide, self._may_stay, self._is_near = guide, may_stay, is_near
+        self._guide, self._may_stay, self.is_near = guide, may_stay, is_near
         self._router, self._address = guide.router, guide.host.address
         self._told: dict[GroupId, object] = {}
         self._looks = -1
@@ -206,7 +207,7 @@ class Guided:
             return None
         replica = guide.host.groups.get(group)
         has_replica = replica is not None and router.serves(replica, True)
-        hint = start, end, guide.address_of(leader, is_near=self._is_near), has_replica
+        hint = start, end, guide.address_of(leader, is_near=self.is_near), has_replica
         if self._told.get(group) == hint:
             return None
         self._told[group] = hint

@@ -17,7 +17,7 @@ from multiraft.ranges import connect
 from multiraft.ranges.remote.client.client import connected
 from multiraft.ranges.remote.server.service import Service
 from multiraft.remote import hints
-from multiraft.remote.messages import AskForHints
+from multiraft.remote.messages import AskForHints, ListHosts
 from multiraft.remote.settings import configure
 from multiraft.served import connection
 from multiraft.served.hints import Guide
@@ -210,6 +210,15 @@ async def test_a_proxy_on_the_hosts_machine_does_not_make_a_client_local(tmp_pat
             with patch.object(connection, "Guided", wraps=connection.Guided) as guided:
                 await db._backend._hosts().repeat(AskForHints("always", address, [[ip, 1] for ip in ends]))
             assert guided.call_args.kwargs["is_near"] is expected
+
+
+@pytest.mark.slow
+async def test_a_client_behind_a_tunnel_is_told_no_loopback_address(tmp_path):
+    """On its own machine, another cluster may listen there."""
+    async with server(tmp_path) as (address, _, _), open_proxy(address) as tunnel:
+        for dialled, expected in ((address, address), (tunnel.address, None)):
+            async with connect([dialled]) as db:
+                assert [*(await db._backend._hosts().repeat(ListHosts())).values()] == [expected]
 
 
 @pytest.mark.slow
