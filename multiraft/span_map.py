@@ -26,6 +26,12 @@ class SpanMap(Generic[V]):
         at = bisect_right(self._starts, key)
         return self._starts[at - 1], self._starts[at] if at < len(self._starts) else None
 
+    def is_all(self, start: bytes, end: bytes | None, value: V) -> bool:
+        """Whether all these keys have this value."""
+        at = bisect_right(self._starts, start)
+        is_within = at == len(self._starts) or (end is not None and end <= self._starts[at])
+        return is_within and self._values[at - 1] == value
+
     def pieces(self, start: bytes = b"", end: bytes | None = None) -> list[tuple[bytes, bytes | None, V]]:
         """Start, end and value of the spans that together cover exactly these keys."""
         if end is not None and end <= start:

@@ -8,10 +8,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from functools import partial
-from math import inf
 from typing import Any, Final
 from uuid import UUID
-from weakref import WeakKeyDictionary
 
 from multiraft.cluster import requests
 from multiraft.cluster.model.arguments import (
@@ -32,7 +30,7 @@ from multiraft.remote.driver import Driver, TrioDriver
 from multiraft.remote.failures import Failed, uncertain
 from multiraft.remote.hints import Hints
 from multiraft.remote.hosts import Hosts, Retry
-from multiraft.remote.link import CALLS, QUIET_S, Link, Request
+from multiraft.remote.link import CALLS, QUIET_S, Request
 from multiraft.remote.messages import Message, Ping
 from multiraft.remote.settings import ATTEMPT_S, TIMEOUT_S, Remote, configure
 from multiraft.runtime.threads import require_trio, run_in_thread
@@ -90,7 +88,6 @@ class ClusterClient:
 
     def __init__(self, hosts: Callable[[], Hosts]) -> None:
         self._hosts, self._seen = hosts, Hints()
-        self._answered_at = WeakKeyDictionary[Link, float]()
 
     async def propose(
         self, key: bytes, data: bytes, *, idempotency_key: bytes | str | UUID | None = None
@@ -190,9 +187,9 @@ class ClusterClient:
             link, is_sent = hosts.link_for(message, retry), False
             try:
                 # A client may notice only when it sends that an idle connection was closed.
-                if time.monotonic() > self._answered_at.get(link, -inf) + QUIET_S:
+                if time.monotonic() > link.answered_at + QUIET_S:
                     await link.call(Request(Ping(), CALLS, retry.attempt_s))
-                    self._answered_at[link] = time.monotonic()
+                    link.answered_at = time.monotonic()
                 is_sent = True
                 result = await link.call(Request(message, CALLS, retry.attempt_s, retry.wait_s))
             except Failed as failure:
@@ -201,7 +198,7 @@ class ClusterClient:
                     raise error if isinstance(error, OutcomeUnknown) else uncertain(error) from None
                 await retry.after(failure)
             else:
-                self._answered_at[link] = time.monotonic()
+                link.answered_at = time.monotonic()
                 return result
 
 

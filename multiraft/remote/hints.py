@@ -50,12 +50,12 @@ class Hints:
     ) -> None:
         self._limit_memory()
         size = SPAN_BYTES + len(start) + len(end or b"")
-        if self.leaders.pieces(start, end) != [(start, end, address)]:
+        if not self.leaders.is_all(start, end, address):
             self._bytes += size + len(address or "")
             self.leaders.set(start, end, address)
             self.has_leaders = (self.leaders.get(b""), self.leaders.around(b"")) != (None, (b"", None))
         lacking = None if has_replica else start
-        if has_replica is not None and self.lacking.pieces(start, end) != [(start, end, lacking)]:
+        if has_replica is not None and not self.lacking.is_all(start, end, lacking):
             self._bytes += size
             self.lacking.set(start, end, lacking)
 

@@ -91,11 +91,12 @@ class Link:
 
     Attributes:
         hello: The result of the last ping; empty for a host of an earlier release, None before the first.
+        answered_at: Set by callers whose requests cannot be repeated, when one gets its reply.
         is_retired: It gets no new calls, and closes when its requests and `transactions` have ended.
     """
 
     is_hinted = _wants_hints = _has_served = False
-    _served_at = -math.inf
+    answered_at = _served_at = -math.inf
 
     def __init__(self, remote: Remote, driver: Driver, host: str, on_hint: Callable[[Any], None]) -> None:
         self._on_hint = on_hint

@@ -260,6 +260,8 @@ def test_a_span_map_agrees_with_a_dict_and_joins_equal_neighbours():
     spans, model = SpanMap(0), dict.fromkeys(keys, 0)
     for _ in range(2000):
         first, last, value = rng.choice(keys), rng.choice([*keys, None]), rng.randrange(3)
+        if last is None or first < last:
+            assert spans.is_all(first, last, value) == (spans.pieces(first, last) == [(first, last, value)])
         spans.set(first, last, value)
         model |= {key: value for key in keys if first <= key and (last is None or key < last)}
         assert {key: spans.get(key) for key in keys} == model
