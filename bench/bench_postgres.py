@@ -4,6 +4,7 @@
 
 One asyncio process works on 10,000 accounts, through `aio.connect` or asyncpg. Both clusters stay up and take
 turns. "spread" divides the callers among three clients, one for each host. The totals are checked at the end.
+Then one caller's get is measured in each of `--read-modes`, on new clusters.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from itertools import product
+from itertools import groupby, product
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +46,8 @@ from multiraft import aio
 from multiraft.cli.scratch import scratch_folder
 
 ACCOUNTS, RANGES = 10_000, 16
-WORKLOADS = ("get", "put", "call", "batch", "transact", "hot")
+WORKLOADS = ("get", "put", "call", "local-batch", "batch", "transact", "hot")
+READ_MODES = ("quorum", "lease")
 CONNECTIONS_MAX = 64
 """To PostgreSQL. Further callers share them, as they share the open transactions of a multiraft client."""
 NOTE = bytes(16)
@@ -80,7 +82,7 @@ async def on_multiraft(db: Any, workload: str, a: int, b: int) -> None:
         await db.put(key(a) + b"/note", NOTE)
     elif workload == "call":
         await db.call(add, key(a), 1)
-    elif workload == "batch":
+    elif workload.endswith("batch"):
         await db.batch([(add, key(a), -1), (add, key(b), 1)])
     else:
         await db.transact(read_and_write, changes(workload, a, b))
@@ -99,7 +101,7 @@ async def on_connection(link: Any, workload: str, a: int, b: int) -> None:
         await link.execute("update accounts set note = $2 where id = $1", a, NOTE)
     elif workload == "call":
         await link.fetchval("update accounts set balance = balance + 1 where id = $1 returning balance", a)
-    elif workload == "batch":
+    elif workload.endswith("batch"):
         await link.execute("select transfer($1, $2)", a, b)
     else:
         async with link.transaction():
@@ -121,10 +123,14 @@ class System:
         self, links: Sequence[Any], workload: str, callers: int, seconds: float, accounts: int
     ) -> Figures:
         used = range(0, ACCOUNTS, ACCOUNTS // accounts)[:accounts]
+        pools: Sequence[Sequence[int]] = [used]
+        if workload == "local-batch":
+            by_range = ([*same] for _, same in groupby(used, lambda account: account * RANGES // ACCOUNTS))
+            pools = [same for same in by_range if len(same) > 1]
 
         async def call_in_turn(link: Any) -> None:
             while (sent := time.perf_counter()) < began + seconds:
-                await self._operation(link, workload, *random.sample(used, 2))
+                await self._operation(link, workload, *random.sample(random.choice(pools), 2))
                 latencies.append(time.perf_counter() - sent)
 
         latencies: list[float] = []
@@ -142,14 +148,15 @@ class System:
 
 
 async def compare(
-    options: Any, stores: list[Servers], url: str, pids: list[int]
+    options: Any, cases: list[Row], stores: list[Servers], url: str, pids: list[int]
 ) -> list[tuple[Row, list[Figures]]]:
     one, spread = (System(on_multiraft, [each.pid for each in store.processes]) for store in stores)
     theirs, addresses = System(on_postgres, pids), [stores[0].addresses[0], *stores[1].addresses]
     rows: list[tuple[Row, list[Figures]]] = []
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(aio.connect([each])) for each in addresses]
-        links = [await asyncpg.connect(url) for _ in range(min(max(options.callers), CONNECTIONS_MAX))]
+        most = min(max(case["callers"] for case in cases), CONNECTIONS_MAX)
+        links = [await asyncpg.connect(url) for _ in range(most)]
         for link in links:
             stack.callback(link.terminate)
         await links[0].execute(SCHEMA)
@@ -161,18 +168,18 @@ async def compare(
             "one": partial(one.measure, clients[:1]),
             "spread": partial(spread.measure, clients[1:]),
         }
-        for workload, accounts, callers in product(options.only, options.accounts, options.callers):
+        for case in cases:
             runs: list[Figures] = []
             for _ in range(options.runs):
                 run: dict[str, float] = {}
                 others = Others(lambda: one.cpu_s() + spread.cpu_s() + theirs.cpu_s())
                 for name, turn in turns.items():
-                    found = await turn(workload, callers, options.seconds, accounts)
+                    found = await turn(case["workload"], case["callers"], options.seconds, case["accounts"])
                     run |= {f"{name}_{figure}": value for figure, value in found.items()}
                     run[f"{name}_ratio"] = found["per_second"] / run["postgres_per_second"]
                 run["one_led_percent"] = led_percent(stores[0].http)
                 runs.append({**run, "others_percent": round(others.percent(), 1)})
-            rows.append(({"workload": workload, "callers": callers, "accounts": accounts}, runs))
+            rows.append((case, runs))
         total = sum(
             [int(value) for client in clients[:2] async for name, value in client.scan() if name.isdigit()]
         )
@@ -182,12 +189,26 @@ async def compare(
     return rows
 
 
-async def main(question: str, options: Any) -> None:
-    bench, keys = Bench(question, options), [key(each).decode() for each in range(ACCOUNTS)]
+async def on_new_clusters(options: Any, cases: list[Row], *flags: str) -> list[tuple[Row, list[Figures]]]:
+    keys = [key(each).decode() for each in range(ACCOUNTS)]
     with scratch_folder("bench") as first, scratch_folder("bench") as second, open_postgres() as postgres:
-        store = partial(open_store, groups=RANGES, keys=keys, flags=("--functions", "bench.peers.bank"))
+        store = partial(open_store, groups=RANGES, keys=keys, flags=("--functions=bench.peers.bank", *flags))
         async with store(first) as one, store(second) as spread:  # their leaders end up on different hosts
-            rows = await trio.to_thread.run_sync(asyncio.run, compare(options, [one, spread], *postgres))
+            return await trio.to_thread.run_sync(
+                asyncio.run, compare(options, cases, [one, spread], *postgres)
+            )
+
+
+async def main(question: str, options: Any) -> None:
+    bench = Bench(question, options)
+    cases: list[Row] = [
+        {"workload": workload, "callers": callers, "accounts": accounts}
+        for workload, accounts, callers in product(options.only, options.accounts, options.callers)
+    ]
+    rows = await on_new_clusters(options, cases)
+    for mode in options.read_modes if "get" in options.only else ():
+        lone = {"workload": "get", "callers": 1, "accounts": ACCOUNTS, "read_mode": mode}
+        rows += await on_new_clusters(options, [lone], f'--set=read_mode="{mode}"')
     bench.keep_all([(row, summed_up(runs)) for row, runs in rows])
 
 
@@ -196,14 +217,18 @@ def run(
 ) -> None:
     parser = arguments(doc, seconds=3)
     parser.add_argument("--only", choices=WORKLOADS, nargs="+", default=only)
+    parser.add_argument("--read-modes", choices=READ_MODES, nargs="*", default=READ_MODES)
     for name, least, default in (("callers", 1, callers), ("accounts", 2, accounts)):
         choices, metavar = range(least, ACCOUNTS + 1), f"{least}..{ACCOUNTS}"
         parser.add_argument(
             f"--{name}", type=int, choices=choices, metavar=metavar, nargs="+", default=default
         )
+    options = parser.parse_args()
+    if "local-batch" in options.only and min(options.accounts) < 2 * RANGES:
+        parser.error(f"local-batch needs at least {2 * RANGES} accounts, so that ranges have two")
     os.chdir(ROOT)  # the hosts import their function from there
     try:
-        trio.run(main, question, parser.parse_args())
+        trio.run(main, question, options)
     except (Missing, RunFailed) as error:
         sys.exit(str(error))
 

@@ -22,7 +22,6 @@ QUICK = {
     "scaling": ("--seconds", "3"),
     "aging": ("--age", "200000", "--seconds", "10"),
     "etcd": ("--seconds", "3"),
-    "rate": (),
     "served": (),
     "overload": (),
     "scaleout": ("--hosts", "3", "12"),

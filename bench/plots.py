@@ -143,7 +143,8 @@ def scaleout() -> Any:
         measured_ticks(axes.xaxis, (each["row"]["hosts"] for each in lines))
         axes.yaxis.set_major_formatter(FuncFormatter(short))
     parts[0].set(ylabel="per second, with a core per host")
-    parts[0].legend()
+    if len(versions) > 1:
+        parts[0].legend()
     return figure
 
 

@@ -196,19 +196,6 @@ def aging(lines: Sequence[Line]) -> str:
     return table([title, *heads.values()], rows)
 
 
-def rate(lines: Sequence[Line]) -> str:
-    return columns(
-        lines,
-        "arrivals",
-        "{rate:,}/s on the {on}",
-        per_second="writes/s",
-        p50_ms="p50, ms",
-        p99_ms="p99, ms",
-        cpu_us="CPU-µs, all hosts",
-        syncs_per_write="syncs per write",
-    )
-
-
 def served(lines: Sequence[Line]) -> str:
     return columns(
         lines,
@@ -241,10 +228,17 @@ def transactions(lines: Sequence[Line]) -> str:
 
 
 def postgres(lines: Sequence[Line]) -> str:
+    def named(line: Line) -> Line:
+        leases = " with leases" if line["row"].get("read_mode") == "lease" else ""
+        figures = line["figures"]
+        if line["row"]["callers"] == 1:  # who cannot be spread
+            figures = {name: each for name, each in figures.items() if not name.startswith("spread")}
+        return {"row": {**line["row"], "leases": leases}, "figures": figures}
+
     return columns(
-        lines,
+        [*map(named, lines)],
         "workload, callers",
-        "{workload}, {callers}",
+        "{workload}{leases}, {callers}",
         postgres_per_second="PostgreSQL, operations/s",
         one_per_second="multiraft, one client",
         one_ratio="ratio",
@@ -255,10 +249,11 @@ def postgres(lines: Sequence[Line]) -> str:
 
 
 def scaleout(lines: Sequence[Line]) -> str:
+    has_baseline = len({line["row"]["version"] for line in lines}) > 1
     figures = columns(
         sorted(lines, key=lambda each: each["row"]["hosts"]),
-        "hosts, version",
-        "{hosts}, {version}",
+        "hosts, version" if has_baseline else "hosts",
+        "{hosts}, {version}" if has_baseline else "{hosts}",
         peers="peers per host",
         put="puts/s per host",
         put_frames="frames per put",
@@ -325,7 +320,6 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "scaling": scaling,
     "aging": aging,
     "etcd": etcd,
-    "rate": rate,
     "served": served,
     "overload": overload,
     "scaleout": scaleout,

@@ -186,9 +186,9 @@ def test_every_recorded_line_names_its_machine(question: str) -> None:
         assert line["machine"].keys() >= MACHINE.keys(), json.dumps(line)
 
 
-@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions", "rate", "served", "aging"}))
+@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions", "served", "aging"}))
 def test_short_runs_publish_no_p99(question: str) -> None:
-    """Only the runs of transactions, fixed rates, served hosts and aged hosts always last 10 s."""
+    """Only the runs of transactions, served hosts and aged hosts always last 10 s."""
     assert "p99" not in TABLES[question](newest(question))
 
 
