@@ -13,7 +13,7 @@ from multiraft.ranges.model import commands
 from multiraft.ranges.requests.proposer import PROPOSE, QUEUE, Proposer
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.attempt import Attempt
-from multiraft.ranges.transactions.latches import LEASE_S, Holder
+from multiraft.ranges.transactions.latches import LEASE_S, Holder, Latches
 from multiraft.ranges.transactions.short import REPEATS_MAX
 from tests.ranges import test_errors_injected as injected
 from tests.ranges.hosts import one_host
@@ -44,6 +44,7 @@ def assert_nothing_is_left(stage):
     assert not local.coordinator._shorts.waiting
     assert not local.coordinator._latches.lapsed
     assert not local.coordinator._latches.table.queues
+    assert not local.coordinator._latches.table.held
     assert local.sender.host._scheduler.admission.running == 0
 
 
@@ -345,6 +346,22 @@ def test_a_waiter_whose_key_has_become_contended_goes_on_in_a_task_before_later_
         commit.release()
         assert [await first, await second, await third] == [[1, 1], [1, 2], [2, 3]]
         await assert_counters(stage, 2, 3, 1)
+
+    play(scene)
+
+
+@pytest.mark.usefixtures("always")
+def test_a_key_that_ceases_to_be_contended_while_a_batch_starts_keeps_no_latch():
+    """A real clock goes on between two looks at it."""
+
+    async def scene(stage):
+        await stage.db.put(A, b"0")
+        answers = iter([True])
+        stage.patch.setattr(Latches, "is_contended", lambda *_: next(answers, False))
+        assert await increment(stage, (A, B)) == [1, 1]
+        assert await increment(stage, (A, B)) == [2, 2]
+        await trio.sleep(DROPPED_S)
+        assert_nothing_is_left(stage)
 
     play(scene)
 
