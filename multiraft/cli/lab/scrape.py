@@ -71,7 +71,7 @@ class Scraper:
     def __init__(self, http: httpx.AsyncClient, scheme: str, addresses: Mapping[str, Sequence[str]]) -> None:
         self._http, self._scheme, self._addresses = http, scheme, dict(addresses)
         self._readings: dict[str, list[Reading | None]] = {host: [] for host in addresses}
-        self._errors = dict.fromkeys(addresses, "it is down, or its HTTP address is unknown")
+        self._errors = dict.fromkeys(addresses, "it is down, or has to be listed in --connect")
         self._looked_at = 0.0
 
     async def read(self, host: str) -> Reading | None:
