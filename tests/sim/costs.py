@@ -67,6 +67,8 @@ class HostCosts:
         self._accounts = defaultdict(_Account)
         self._requests = Counter()
         """By group: snapshots that programs have asked for, and that were not written yet."""
+        self._files_owed = Counter()
+        """Likewise, where the program waits for a file. One for a transfer may be written first."""
         self.full_until = -FULL_DISK_LASTS_S
         self._started_at = 0.0
         self.dropped_too_soon = {}
@@ -78,8 +80,9 @@ class HostCosts:
         self._accounts.clear()
         self._started_at = self._host.world.now
 
-    def requested(self, group):
+    def requested(self, group, *, wants_file=False):
         self._requests[group] += 1
+        self._files_owed[group] += wants_file
 
     def appended(self, group, run):
         entries, now = self._entries[group], self._host.world.now
@@ -92,7 +95,8 @@ class HostCosts:
         is_budgets = file.for_budget and not self.waiting.is_durable(group)
         is_requested = self._requests[group] > 0 and not is_budgets
         self._requests[group] -= is_requested
-        if is_requested and not file.for_budget:
+        if (is_requested or self._files_owed[group]) and not file.for_budget:
+            self._files_owed[group] = max(0, self._files_owed[group] - 1)
             self.waiting.of_programs.add(file.path)
         else:
             self.waiting.add(file)
@@ -191,6 +195,9 @@ class HostCosts:
             return False  # this replica has not heard of the member yet
         if group.raft.role is RaftRole.LEADER and progress[0].match:
             return True
+        peer = next((each for each in group.routes.values() if each.address == place.address), None)
+        if peer is not None and peer.is_heard and not (peer.session.led or peer.session.followed):
+            return False  # hosts that both follow exchange no heartbeats, so only a broken link tells
         is_away = self._host.world.now > heard_at + SILENT_TIMEOUTS * self._timeout_s()
         return is_away and self._entries[group_id][has + 1].written_at > heard_at - self._timeout_s()
 

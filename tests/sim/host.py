@@ -171,7 +171,7 @@ class SimHost(Process):
 
         def want(group, waiter):
             if waiter is not None:
-                self.costs.requested(group.id)
+                self.costs.requested(group.id, wants_file=True)
             real(group, waiter)
 
         snapshots.want = want
