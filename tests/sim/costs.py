@@ -195,9 +195,6 @@ class HostCosts:
             return False  # this replica has not heard of the member yet
         if group.raft.role is RaftRole.LEADER and progress[0].match:
             return True
-        peer = next((each for each in group.routes.values() if each.address == place.address), None)
-        if peer is not None and peer.is_heard and not (peer.session.led or peer.session.followed):
-            return False  # hosts that both follow exchange no heartbeats, so only a broken link tells
         is_away = self._host.world.now > heard_at + SILENT_TIMEOUTS * self._timeout_s()
         return is_away and self._entries[group_id][has + 1].written_at > heard_at - self._timeout_s()
 
