@@ -132,12 +132,15 @@ async def test_a_learner_gets_everything_and_has_no_vote(tmp_path: Path) -> None
         assert await first.propose(b"c") == (3, b"c")
 
 
-async def test_joining_says_what_is_wrong_and_leaves_nothing(tmp_path: Path) -> None:
+async def test_joining_says_what_is_wrong_and_leaves_nothing(tmp_path: Path, monkeypatch) -> None:
     async with cluster(tmp_path, 2) as hosts:
         with pytest.raises(MembershipRejected, match="has no replica of group 9"), trio.fail_after(60):
             await hosts[1].join_group(9, hosts[0].address)
         with pytest.raises(ConfigError):
             await hosts[1].join_group(9, hosts[0].address, role=Role.REMOVED)
+        # A host that had to ask twice keeps its replica, as the first request may have succeeded.
+        monkeypatch.setattr("multiraft.engine.host.host.ASK_AGAIN_S_MIN", 20.0)
+        monkeypatch.setattr("multiraft.engine.host.host.ASK_AGAIN_S_MAX", 20.0)
         # Its data was lost: the id it had must not be used by an empty log.
         first = await hosts[0].create_group(7)
         await first.add_member(Member(5, hosts[1].address, Role.LEARNER))
