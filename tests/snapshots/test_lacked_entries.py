@@ -3,6 +3,7 @@
 import pytest
 
 from multiraft.engine.snapshots.budget import SparedEntries
+from multiraft.messages import Lane
 from tests.scheduler.bench_host import Answer
 from tests.snapshots.hosts import BUDGET, Blocking, Durable, Hosts, InMemory, Unmeasured
 
@@ -55,6 +56,26 @@ def test_a_new_leader_has_them_too(kind, event):
     if away.host is None:
         away.start()
     assert hosts.copied(away) == []
+
+
+@pytest.mark.parametrize("kind", [InMemory, Durable])
+def test_a_follower_has_them_for_another_that_falls_silent_without_a_broken_link(kind):
+    hosts = Hosts(kind, dict.fromkeys(QUIET, 100_000))
+    first, second, silent = hosts.sites
+    hosts.write(QUIET, 20)
+    pairs = [(first, silent), (silent, first), (second, silent), (silent, second)]
+    lanes = [(source.address, target.address, lane) for source, target in pairs for lane in Lane]
+    for lane in lanes:
+        hosts.network.stall(*lane)
+    hosts.write(QUIET, 20)
+    hosts.tick(20)
+    hosts.age(2)
+    silent.cut_power()
+    for lane in lanes:
+        hosts.network.resume(*lane)
+    hosts.lead(second)
+    silent.start()
+    assert hosts.copied(silent) == []
 
 
 def test_a_load_just_before_the_absence_does_not_count_against_them():

@@ -214,12 +214,20 @@ class Session:
         self.unanswered = self.unanswered + 1 if self.led else 0
         return max(self.silent, self.unanswered)
 
+    def is_overdue(self, tick: int) -> bool:
+        """Whether a beat has waited too long for its acknowledgement.
+
+        With empty books that does not end the session: a host that has no group with us owes no answer.
+        """
+        return bool(self._flying) and tick - self._flying[0][1] >= self.patience_ticks
+
     def interval_over(self) -> None:
         """It is time for a beat, and for an answer; or, without a session, to try for one once more."""
         if not self.is_open:
             self._hello_due = True
             return
-        if self.led:
+        # Hosts with empty books beat too, one at a time, or they would not notice each other's silence.
+        if self.led or not (self.followed or self._flying):
             self._beat_due = True
         if self._heard > self._answered:
             self._answer_due = True
