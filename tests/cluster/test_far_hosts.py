@@ -7,7 +7,7 @@ import cbor2
 import pytest
 import trio
 
-from multiraft.admin.live import Recorder, by_key
+from multiraft.admin.live import Recorder
 from multiraft.cluster.bootstrap import join
 from multiraft.cluster.bootstrap.registration import put_host
 from multiraft.cluster.control.addresses import awaits_folder
@@ -356,7 +356,7 @@ async def test_the_recorded_roll_call_of_protocol_10_is_understood(fleet):
 async def test_hosts_are_pinged_for_the_web_page_only_while_it_is_open(fleet, monkeypatch):
     monkeypatch.setattr(Recorder, "_values", lambda *_: {})  # a simulated transport has no statistics
     (_, voter, *_), (learner, *_) = await by_role(await start(fleet, HOSTS))
-    recorder, pings = Recorder(voter.node.host, by_key), []
+    recorder, pings = Recorder(voter.node.host), []
     learner.scheduler.questions.responds[ALIVE] = lambda host, _: pings.append(host.address) or b""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(recorder.run)
