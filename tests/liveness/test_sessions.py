@@ -182,6 +182,24 @@ def test_other_beats_are_answered_when_the_interval_is_over_and_once() -> None:
     assert made.pulses(0) == []
 
 
+def test_with_empty_books_one_probe_at_a_time_finds_out_about_silence() -> None:
+    made = opened()
+    made.led.clear()
+    made.patience_ticks = 10
+
+    def beats(ticks):
+        return [tick for tick in ticks if made.probe(tick) or made.pulses(tick)]
+
+    assert beats(range(15)) == [5]
+    assert not made.is_overdue(14)
+    assert made.is_overdue(15)
+    assert made.tick() == 0, "the session goes on"
+    made.hear_ack(1)
+    assert not made.is_overdue(15)
+    made.followed[1] = cast("Group", None)
+    assert beats(range(15, 30)) == []
+
+
 def test_nobody_is_waited_for_who_owes_nothing() -> None:
     made = opened()
     assert [made.tick() for _ in range(3)] == [1, 2, 3]

@@ -93,7 +93,7 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
 async def test_a_host_that_hangs_is_noticed_by_those_that_have_nothing_to_do_with_it(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """All groups are led by one host: between the other two there are no beats, and links stay open."""
+    """All groups are led by one host: the other two only probe each other, and links stay open."""
     async with serving(tmp_path) as cluster:
         leading, hanging, other = cluster.hosts
         for group in (1, 2):

@@ -163,6 +163,8 @@ def a_learner_answers_its_leader_where_that_has_moved() -> None:
     b.scheduler.look_at(d.address)  # so the session stays, on this side alone
     stage.until(lambda: b.address in peers)
     stage.until(lambda: b.address not in peers, 60.0)
+    # A probe would tell D too. None is due, as between hosts that share only the directory.
+    b.scheduler._sender.peers[d.address].session.acked_at = 1 << 40
     stage.add(a, d, Role.LEARNER)
     stage.until(lambda: stage.group(d).applied == stage.group(a).applied)
     stage.elect(b)

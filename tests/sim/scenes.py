@@ -169,6 +169,7 @@ def a_deposed_leader_may_count_on_entries_that_were_replaced() -> None:
     stage.cluster.clients.propose(a, 1)
     stage.until(lambda: leader.raft.progress[stage.group(b).member_id].match == index)
     stage.part(a, b)
+    stage.stand(c)
     stage.until(lambda: any(map(stage.leads, others)))
     stage.write(c)
     stage.until(lambda: stage.group(b).applied > index)

@@ -150,7 +150,7 @@ class HealthCheck:
 
     async def _ask(self) -> None:
         """Ask hosts that send no beats here whether they are alive."""
-        # Two hosts send each other no beats if neither leads a group of the other.
+        # Two hosts send each other no regular beats if neither leads a group of the other.
         sessions = [peer.session for peer in self._questions.neighbours() if peer.session]
         quiet = [each.peer.address for each in sessions if each.is_open and not (each.led or each.followed)]
         before = self._unanswered

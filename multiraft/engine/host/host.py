@@ -380,7 +380,7 @@ class Host(RecoveryCalls):
     def missed_ticks(self) -> dict[str, int | None]:
         """How long each host that shares a range has been due to answer a heartbeat.
 
-        None: the two exchange none, as neither leads the other. Hosts without a link are left out.
+        None: they only probe each other, as neither leads the other. Hosts without a link are left out.
         """
         found: dict[str, int | None] = {}
         for peer in self._scheduler.questions.neighbours():
@@ -1087,7 +1087,7 @@ class Host(RecoveryCalls):
         """Report unhealthy groups and unreachable hosts.
 
         The check is rate-limited, so with 10,000 groups the result may be a few seconds old.
-        A `cached` one may be 10 s old, and misses hung hosts that exchange no heartbeats with this one.
+        A `cached` one may be 10 s old, and misses hung hosts that neither lead nor follow this one.
         """
         health = await self._health.look(CACHED_S if cached else 0.0)
         arrears, hosts = self._scheduler.arrears, []

@@ -25,7 +25,7 @@ from multiraft.engine.peers.sender import Sender
 from multiraft.engine.queues.committed import Committed
 from multiraft.engine.raft.core import RaftRole
 from multiraft.messages import PULSE_FIELDS, Hello, Lane, Message, MessageType, Pulse, Row
-from multiraft.types import GroupId, Index, MemberId, Term
+from multiraft.types import DIRECTORY, GroupId, Index, MemberId, Term
 
 _COMMITTED = int(Row.COMMITTED)
 
@@ -196,6 +196,9 @@ class Pulses:
             if peer.groups:  # else nothing keeps the link: it is closed in a while
                 session = self._attachments.session(peer)
                 session.interval_over()
+                # All hosts of a cluster share the directory: beats for that alone would be too many.
+                if len(peer.groups) > (DIRECTORY in peer.groups):
+                    session.probe(self._host.ticks)
                 self._attachments.queue(session)
                 if session.led:
                     leading = session

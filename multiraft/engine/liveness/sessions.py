@@ -214,6 +214,12 @@ class Session:
         self.unanswered = self.unanswered + 1 if self.led else 0
         return max(self.silent, self.unanswered)
 
+    def probe(self, tick: int) -> None:
+        """With empty books, beat now and then, so that the other side's silence shows in `is_overdue`."""
+        is_quiet = self.is_open and not (self.led or self.followed or self._flying)
+        if is_quiet and 2 * (tick - self.acked_at) >= self.patience_ticks:
+            self._beat_due = True
+
     def is_overdue(self, tick: int) -> bool:
         """Whether a beat has waited too long for its acknowledgement.
 
@@ -226,8 +232,7 @@ class Session:
         if not self.is_open:
             self._hello_due = True
             return
-        # Hosts with empty books beat too, one at a time, or they would not notice each other's silence.
-        if self.led or not (self.followed or self._flying):
+        if self.led:
             self._beat_due = True
         if self._heard > self._answered:
             self._answer_due = True
