@@ -48,6 +48,20 @@ def test_chunks_come_back_as_they_were() -> None:
     assert files.open_files == 0
 
 
+def test_a_group_that_is_removed_while_groups_are_listed_is_left_out(monkeypatch) -> None:
+    files, store, _ = written()
+    listed = files.list
+
+    def list_and_remove(folder):
+        names = listed(folder)
+        monkeypatch.undo()
+        store.remove(7)
+        return names
+
+    monkeypatch.setattr(files, "list", list_and_remove)
+    assert store.groups() == []
+
+
 def test_no_chunks_and_empty_chunks() -> None:
     _, store, file = written(chunks=[b"", b""])
     assert list(store.read(file)) == []
