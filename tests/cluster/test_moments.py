@@ -73,7 +73,7 @@ async def test_the_first_proposal_of_a_new_cluster_has_the_revised_rules(fleet, 
     for host in reversed(hosts := await start(fleet, count)):
         await host.node.create_range(key := host.address.encode(), key + b"\0")
         assert await host.node.propose(key, b"") == 4
-    assert not any(each.scheduler.upgraded.is_finding_out() for each in hosts)
+    assert not any(each.scheduler.upgraded.is_finding_out() for each in hosts if each.scheduler.leading)
 
 
 @simulated

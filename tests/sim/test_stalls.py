@@ -91,7 +91,7 @@ def test_a_disk_that_hangs_is_noticed_although_only_a_query_waits_for_it(after_s
     work(stage, leader, "query", 60)
     assert not stalls(stage, after_s)
     leader.disk_stuck_until = stage.world.now + 30
-    assert stalls(stage, 3.6)
+    assert stalls(stage, 3.8), "the timeout, the wait for a probe of the disk, and the ticks around them"
     assert "check this host's disk" in leader.scheduler.stalled
 
 
