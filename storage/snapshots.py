@@ -376,7 +376,7 @@ class SnapshotFiles:
     def _is_folder(self, path: str) -> bool:
         try:
             self._files.list(path)
-        except NotADirectoryError:
+        except (NotADirectoryError, FileNotFoundError):  # a worker may have removed its group just now
             return False
         return True
 

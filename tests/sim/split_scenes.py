@@ -206,6 +206,29 @@ def a_half_gets_the_vote_of_a_member_that_needs_a_snapshot() -> None:
             _writes(stage, host, group_id, 40 * stage.election_s)
 
 
+def a_half_of_a_half_gets_the_vote_of_a_member_that_missed_both_splits() -> None:
+    """The machines are durable and write files, but a half begins without one."""
+    stage = Stage(**SHORT_LOG, durable="batch", seed=3)
+    a, b, c = stage.cast()
+    _require(not stage.group(a).machine.snapshot_on_demand, "there are files at intervals")
+    c.stop(power_lost=False)
+    stage.run(2 * stage.election_s)
+    half = _divide(stage, a)
+    _writes(stage, a, half)
+    _require(stage.group(a, half).snapshot_file is None, "it has had none yet")
+    for _ in range(20):
+        stage.write(a)
+    stage.run(2 * stage.election_s)
+    _require(all(stage.group(each).raft.first_index > 10 for each in (a, b)), "C cannot replay the split")
+    b.work_stuck_until = stage.world.now + 1000
+    quarter = _split(stage, a, half)
+    stage.until(partial(_has, a, quarter))
+    b.stop(power_lost=True)
+    c.restart()
+    for group_id, host in product((half, quarter), (a, c)):
+        _writes(stage, host, group_id, 40 * stage.election_s)
+
+
 def a_state_from_before_a_split_is_not_written_if_the_half_commits() -> None:
     stage = Stage(**SHORT_LOG, durable="batch")
     a, _, c = stage.cast()

@@ -374,7 +374,8 @@ class Snapshots:
         if work.is_reserve:
             reserve = Taking(group, Purpose.RESERVE, Phase.RESERVED, self._host.ticks, reserve=work)
             self._reserves[group] = reserve
-            reserve.synced = self._applied_index(group)
+            if group.machine.snapshot_on_demand:
+                reserve.synced = self._applied_index(group)
             return
         taking = self._active[group]
         if work.error is not None:
