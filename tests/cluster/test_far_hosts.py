@@ -369,6 +369,16 @@ async def test_hosts_are_pinged_for_the_web_page_only_while_it_is_open(fleet, mo
 
 
 @simulated
+async def test_hosts_that_share_only_the_directory_do_not_probe_each_other(fleet):
+    (_, voter, *_), _ = await by_role(await start(fleet, HOSTS))
+    sessions = [peer.session for peer in voter.scheduler.questions.neighbours() if peer.groups == {DIRECTORY}]
+    before = [each.acked for each in sessions]
+    await trio.sleep(5)
+    assert sessions
+    assert [each.acked for each in sessions] == before
+
+
+@simulated
 async def test_a_request_that_waits_for_a_leader_dials_no_learner(fleet):
     voters, (one, *_) = await by_role(await start(fleet, HOSTS))
     group = one.node.host.group(DIRECTORY)

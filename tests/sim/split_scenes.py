@@ -10,9 +10,11 @@ from typing import Any
 
 from multiraft.engine.groups.members import Step, Verb
 from multiraft.engine.groups.meta import GroupMeta
+from multiraft.engine.raft.core import RaftRole
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Lane, Message, MessageType
 from multiraft.testing.simulator.network import Network
+from multiraft.types import Role
 from tests.sim.address_scenes import SCENES
 from tests.sim.host import SimHost
 from tests.sim.machines import Chain
@@ -220,13 +222,46 @@ def a_half_of_a_half_gets_the_vote_of_a_member_that_missed_both_splits() -> None
         stage.write(a)
     stage.run(2 * stage.election_s)
     _require(all(stage.group(each).raft.first_index > 10 for each in (a, b)), "C cannot replay the split")
-    b.work_stuck_until = stage.world.now + 1000
-    quarter = _split(stage, a, half)
-    stage.until(partial(_has, a, quarter))
-    b.stop(power_lost=True)
-    c.restart()
-    for group_id, host in product((half, quarter), (a, c)):
-        _writes(stage, host, group_id, 40 * stage.election_s)
+    _both_go_on_after_a_loss(stage, half, kept=a, lost=b)
+
+
+def a_half_gets_the_vote_of_a_member_that_missed_an_addition() -> None:
+    """Only the leader has taken a snapshot for the new learner. The file of B is too old to be sent."""
+    stage = Stage(**SHORT_LOG, spare_hosts=1, change_every_s=1.0)
+    a, b, c = stage.cast()
+    c.stop(power_lost=False)
+    for _ in range(22):
+        stage.write(a)
+    stage.run(2 * stage.election_s)
+    stage.add(a, stage.hosts[3], Role.LEARNER)
+    stage.until(lambda: stage.group(stage.hosts[3]).applied == stage.group(a).applied)
+    _both_go_on_after_a_loss(stage, 1, kept=b, lost=a)
+
+
+def a_half_gets_the_vote_of_a_member_that_hung_with_its_links_open() -> None:
+    stage = Stage(**SHORT_LOG, durable="batch")
+    a, b, c = stage.cast()
+    c.pause(1000)
+    for _ in range(20):
+        stage.write(a)
+    stage.run(3 * stage.election_s)
+    _require(stage.group(b).routes[stage.group(c).member_id].connected, "its link is open")
+    _both_go_on_after_a_loss(stage, 1, kept=b, lost=a)
+
+
+def _both_go_on_after_a_loss(stage: Stage, group_id: int, *, kept: SimHost, lost: SimHost) -> None:
+    """The group is split while the third host is away. That one starts again once `lost` is gone."""
+    third = next(each for each in stage.hosts if each not in (kept, lost))
+    leader = next(each for each in (kept, lost) if stage.group(each, group_id).raft.role is RaftRole.LEADER)
+    lost.work_stuck_until = stage.world.now + 1000
+    new = _split(stage, leader, group_id)
+    stage.until(partial(_has, kept, new))
+    lost.stop(power_lost=True)
+    if third.scheduler is not None:
+        third.stop(power_lost=False)
+    third.restart()
+    for each, host in product((group_id, new), (kept, third)):
+        _writes(stage, host, each, 40 * stage.election_s)
 
 
 def a_state_from_before_a_split_is_not_written_if_the_half_commits() -> None:

@@ -217,14 +217,13 @@ class Splits:
         """Whether to capture the state at `index`, before a split. True once at most.
 
         A member that is away may need a snapshot while `holds` allows none, and the new group may need its
-        vote. A machine without `snapshot_on_demand` has an earlier one, unless it is a durable half that has
-        taken none yet.
+        vote.
         """
-        raft, log = group.raft, group.log
-        lacks_one = log.snapshot_point.index > 0 and group.snapshot_file is None and not log.state_bytes
-        if not (group.machine.snapshot_on_demand or lacks_one) or self._reserved.get(group) == index:
+        raft, now = group.raft, self._host.ticks
+        if self._reserved.get(group) == index:
             return False
-        is_away = any(not peer.connected for id_, peer in group.routes.items() if id_ != raft.id)
+        peers = (peer for id_, peer in group.routes.items() if id_ != raft.id)
+        is_away = any(not peer.connected or peer.is_silent(now) for peer in peers)
         lags = raft.role is RaftRole.LEADER and any(
             each.match < raft.first_index - 1 for each in raft.progress.values()
         )

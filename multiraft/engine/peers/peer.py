@@ -143,6 +143,10 @@ class Peer:
         """Whether it answers, as far as is known."""
         return self.session is not None and self.session.is_open
 
+    def is_silent(self, tick: int) -> bool:
+        """Whether it is not heard, or has left a probe unanswered."""
+        return self.session is None or not self.session.is_open or self.session.is_overdue(tick)
+
     @property
     def is_elsewhere(self) -> bool:
         """The host that answers here may be at home in groups that look for it at another address."""

@@ -48,6 +48,7 @@ from multiraft.engine.queues.division import Division, Merger, Turn
 from multiraft.engine.queues.machine_access import MachineAccess
 from multiraft.engine.raft.runs import total_weight
 from multiraft.engine.scheduler.applied import Applied
+from multiraft.engine.snapshots.send import lacks_sendable
 from multiraft.errors import GroupFailed, MultiraftError, StateMachineFailed, StorageFailed
 from multiraft.events import GroupSplit, GroupUnited
 from multiraft.messages import Run, Snapshot
@@ -419,6 +420,8 @@ class Applier:
 
     def _reserve(self, group: Group, index: Index) -> Work | None:
         """A capture of the state at `index`, before a split, if a member may come to need it."""
+        if not (group.machine.snapshot_on_demand or lacks_sendable(group)):
+            return None  # it can get the earlier snapshot, or the whole log
         if not (self._may_capture(group, index) and self._splits.wants_reserve(group, index)):
             return None
         group.applying = True

@@ -76,7 +76,7 @@ class LackedEntries:
 
     def _absence(self, peer: Peer) -> _Absence | None:
         known, now = self._absences.get(peer.address), self._host.ticks
-        if not peer.is_heard or (peer.session is not None and peer.session.is_overdue(now)):
+        if peer.is_silent(now):
             if known is None or known.until_tick is not None:
                 had = self._places[0] if known is None else known.had
                 known = self._absences[peer.address] = _Absence(had, self._store.place_before(0), now)

@@ -26,6 +26,7 @@ from multiraft.engine.raft.progress import PROBE, SNAPSHOT, Progress
 from multiraft.engine.raft.trace import RaftRole
 from multiraft.engine.snapshots.lines import SMALL_BYTES, Lines, Size, Slot, Urgency
 from multiraft.engine.snapshots.sizes import UNKNOWN_BYTES
+from multiraft.engine.snapshots.standing import INITIAL_INDEX
 from multiraft.engine.snapshots.take import Snapshots
 from multiraft.errors import SnapshotInvalid
 from multiraft.events import SnapshotNotSent, SnapshotSent
@@ -412,6 +413,12 @@ def sendable(group: Group) -> SnapshotFile | None:
     # Nor does anybody take one of the generation before the group was forced to go on (forced.py).
     is_usable = file is not None and file.generation == group.generation and file.snapshot.index >= needed
     return file if is_usable else None
+
+
+def lacks_sendable(group: Group) -> bool:
+    """Whether a member may need a snapshot, and there is none to send."""
+    may_need = max(group.log.snapshot_point.index, group.membership.added) > INITIAL_INDEX
+    return may_need and sendable(group) is None
 
 
 def _progress(transfer: _Transfer) -> Progress | None:
