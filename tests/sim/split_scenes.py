@@ -420,6 +420,7 @@ def a_snapshot_arrives_while_a_group_divides() -> None:
     a, _, c = stage.cast()
     group = stage.group(c)
     stage.write(c)
+    stage.until(lambda: all(map(group.hears, group.routes)))  # or its worker would capture the state first
     c.work_stuck_until = stage.world.now + 8 * stage.election_s
     _split(stage, a)
     stage.until(lambda: group.restoring)
