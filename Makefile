@@ -1,4 +1,4 @@
-# Everything runs from a clone with nothing but Python 3.11 (or newer) and make: the first target
+# Everything runs from a clone with nothing but Python 3.14 and make: the first target
 # that needs them installs the pinned dependencies into .venv, in this folder.
 #
 #   make demo     three hosts under load, one of which is killed; compiles nothing
@@ -17,12 +17,9 @@
 #   make docs     the documentation as a site, in build/site: open index.html
 #   make clean    removes what was built, .venv included
 
-# Distributions build Python with profiles, version managers such as pyenv without them: all that runs takes a
-# sixth longer. So unless one is named, theirs is taken where `python3` is another, if it has its C headers.
-PYTHON ?= $(shell \
-  python3 -c 'import sysconfig as s, sys; sys.exit("--enable-optimizations" not in s.get_config_var("CONFIG_ARGS"))' 2>/dev/null \
-  || ! /usr/bin/python3 -c 'import ensurepip, os, sys, sysconfig as s; os.stat(s.get_path("include") + "/Python.h"); sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
-  && echo python3 || echo /usr/bin/python3)
+# The newest Python that has RocksDB, which the demo and many tests need.
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= $(shell python$(PYTHON_VERSION) -V >/dev/null 2>&1 && echo python$(PYTHON_VERSION) || echo python3)
 ARGS ?=
 # Workers for tests that keep a processor busy, and for those that mostly wait.
 JOBS ?= logical --maxprocesses 8
@@ -148,10 +145,10 @@ clean:
 
 # setuptools and Cython go in first and the build is not isolated, because a constraints file does not
 # reach into the environment that an isolated build makes for itself.
-$(RUNTIME_STAMP): pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-		echo "multiraft needs Python 3.11 or newer, and '$(PYTHON)' is not: $$($(PYTHON) --version 2>&1)." >&2; \
-		echo "Name another one:  make PYTHON=/path/to/python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
+$(RUNTIME_STAMP): pyproject.toml constraints.txt .python-version
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { \
+		echo "multiraft needs Python 3.14 or newer, and '$(PYTHON)' is not: $$($(PYTHON) --version 2>&1)." >&2; \
+		echo "Name another one:  make PYTHON=/path/to/python3.14 $(MAKECMDGOALS)" >&2; exit 1; }
 	@echo "Installing the pinned dependencies into .venv ..."
 	@$(PYTHON) -m venv --clear .venv || { \
 		echo "'$(PYTHON) -m venv' failed; on Debian and Ubuntu it is in the package python3-venv." >&2; exit 1; }

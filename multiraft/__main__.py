@@ -7,8 +7,8 @@ from multiraft import _UNSUPPORTED
 
 if _UNSUPPORTED:
     sys.exit(f"multiraft: error: {_UNSUPPORTED}")
-if sys.version_info < (3, 11):  # noqa: UP036 - whoever runs a checkout has not asked pip
-    sys.exit(f"multiraft: error: this is Python {sys.version.split()[0]}, and multiraft needs 3.11 or newer")
+if sys.version_info < (3, 14):  # whoever runs a checkout has not asked pip
+    sys.exit(f"multiraft: error: this is Python {sys.version.split()[0]}, and multiraft needs 3.14 or newer")
 
 
 def main() -> None:

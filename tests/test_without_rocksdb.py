@@ -43,7 +43,7 @@ def test_what_needs_it_fails_at_once_and_says_what_to_do(tmp_path, code, words):
     done = run(tmp_path, code, words)
     assert done.returncode
     assert "pip install rocksdict" in done.stderr
-    assert "Python 3.11 to 3.14" in done.stderr
+    assert "Python 3.14" in done.stderr
     assert not words or "Traceback" not in done.stderr
     assert not [*tmp_path.iterdir()]
 

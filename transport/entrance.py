@@ -88,7 +88,6 @@ class Entrance:
                 on_failure.pop_all()
         except trio.BrokenResourceError as error:
             cause = error.__cause__
-            # The end comes as the second kind up to Python 3.11.2.
             cut_off = isinstance(cause, (ssl.SSLEOFError, ssl.SSLZeroReturnError))
             if cut_off or not isinstance(cause, ssl.SSLError):
                 self._refuse(address, CUT_OFF)

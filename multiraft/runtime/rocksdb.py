@@ -14,6 +14,6 @@ def require_rocksdb() -> None:
         version = f"{sys.version_info.major}.{sys.version_info.minor}"
         raise ConfigError(
             "rocksdict",
-            "hosts of the database and the key-value store need this package. Run them on Python 3.11 to "
+            "hosts of the database and the key-value store need this package. Run them on Python "
             f"3.14, or try `pip install rocksdict`, in case it has a release for Python {version}",
         )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import sys
 import time
 from collections.abc import Callable
 from contextlib import closing
@@ -545,8 +544,8 @@ def _is_command(statement: Statement, table: str) -> bool:
 
 
 def _may_have_names(sql: object) -> bool:
-    """Python 3.11 binds a sequence to named parameters. Later ones warn of that, and 3.14 refuses it."""
-    return sys.version_info >= (3, 12) and isinstance(sql, str) and any(mark in sql for mark in ":@$#")
+    """Stored calls may bind a sequence to named parameters, which sqlite3 refuses."""
+    return isinstance(sql, str) and any(mark in sql for mark in ":@$#")
 
 
 def _by_number(numbers: dict[str, int], row: Any) -> Any:

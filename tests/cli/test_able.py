@@ -58,7 +58,7 @@ def test_an_old_interpreter_is_named(monkeypatch) -> None:
     done = subprocess.run(
         [old, "-m", "multiraft", "serve"], cwd=ROOT, capture_output=True, text=True, check=False
     )
-    assert_one_clear_line(Result(done.returncode, done.stdout, done.stderr), "needs 3.11 or newer", status=1)
+    assert_one_clear_line(Result(done.returncode, done.stdout, done.stderr), "needs 3.14 or newer", status=1)
 
 
 @pytest.mark.parametrize(

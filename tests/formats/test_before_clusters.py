@@ -38,7 +38,6 @@ SILENT = KvTable().ranges("")
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     with tarfile.open(HERE / "before_clusters.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
         archive.extractall(tmp_path)
     return tmp_path
 

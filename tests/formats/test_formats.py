@@ -23,7 +23,6 @@ VERSIONS = sorted(path.name.removesuffix(".frames") for path in HERE.glob("*.fra
 def folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A data folder of that version, and a snapshot beside it."""
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
         archive.extractall(tmp_path)
     return tmp_path
 

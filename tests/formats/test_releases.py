@@ -77,7 +77,6 @@ SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
 
 def extract(release, folder):
     with tarfile.open(FIXTURES / f"{release}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
         archive.extractall(folder)
 
 

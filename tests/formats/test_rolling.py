@@ -40,7 +40,6 @@ def source(tmp_path_factory, release):
     if done.returncode:
         pytest.skip("the git history does not have the release")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)
     return folder
 

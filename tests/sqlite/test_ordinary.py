@@ -213,17 +213,14 @@ def test_a_search_table_that_is_out_of_step_stops_no_replica(timed):
 NAMES = [("$1, $2", [1, 2]), (":a, :b", (1, 2)), ("?, @x", [1, 2]), (":a, ?1 + /* :c */ :b - 1", [1, 2])]
 
 
-@pytest.mark.parametrize("is_newer", [False, True])
 @pytest.mark.parametrize(("marks", "values"), NAMES)
-def test_a_sequence_binds_named_parameters_on_every_python(machine, monkeypatch, is_newer, marks, values):
+def test_a_sequence_binds_named_parameters(machine, marks, values):
     def write(db):
         db.execute("CREATE TABLE u (a, b, c)")
         db.execute(sql := f"INSERT INTO u VALUES ({marks}, ':d')", values)
         db.executemany(sql, [values])
         db.executemany("INSERT INTO u VALUES (:b, :a, ':d')", [{"a": 2, "b": 1}, (1, 2)])
 
-    if is_newer:
-        monkeypatch.setattr(connection, "_may_have_names", lambda _: True)
     machine.apply([Entry(2, 1, write)])
     assert machine.ask("SELECT * FROM u") == [(1, 2, ":d")] * 4
     assert ":a" not in text.numbered(marks)[0]

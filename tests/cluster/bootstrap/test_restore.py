@@ -149,8 +149,8 @@ async def test_files_of_different_times_are_no_backup(
         assert await run("backup", tmp_path / "later", "--per-group") == 0
         shutil.copy(tmp_path / "later/2.snap", folder)  # as earlier releases did
         (folder / "sources.json").unlink()
-        for command, cure in (("backup", "with another directory"), ("restore", "restore another backup")):
-            assert await run(command, folder) == 1
+        for verb, cure in (("backup", "with another directory"), ("restore", "restore another backup")):
+            assert await run(verb, folder) == 1
             error = capsys.readouterr().err
             assert "groups 1 and 2 have some of the same keys" in error
             assert cure in error
