@@ -227,6 +227,8 @@ class Connection(sqlite3.Connection):
     def _may_cache(call: Call, sql: str, parameters: Any) -> bool:
         if call.modes.is_exact or call.modes.is_guarded or call.statement.prepared is None:
             return False
+        if not call.statement.actions:  # if it reuses an empty one, sqlite3 raises the last error again
+            return False
         if type(parameters) not in (tuple, list, dict) or type(sql) is not str or len(sql) > CACHED_BYTES:
             return False
         values = parameters.values() if type(parameters) is dict else parameters

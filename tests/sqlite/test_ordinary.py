@@ -235,6 +235,15 @@ def test_statements_are_prepared_once(timed, monkeypatch):
     assert found == [(2,)]
 
 
+@pytest.mark.parametrize("empty", ["", ";", "-- a comment", "/* a comment */ ;"])
+def test_an_empty_statement_does_not_repeat_an_earlier_error(timed, empty):
+    """Only a replica that had run it before would fail."""
+    timed.script("CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1)")
+    for _ in range(2):
+        assert timed.propose(catching("INSERT INTO t VALUES (1)", empty)) == ["SQLITE_CONSTRAINT_UNIQUE"]
+        assert timed.ask(catching("SELECT missing", empty)) == ["other"]
+
+
 def test_a_cached_statement_does_not_keep_a_pragma_or_a_schema(timed):
     def delete(db):
         db.execute("DELETE FROM p")
