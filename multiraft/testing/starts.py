@@ -6,6 +6,7 @@ import inspect
 import os
 import signal
 import sys
+import warnings
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -95,7 +96,9 @@ class Application:
         self.stop()
         if self.has_hung:
             return False
-        if child := os.fork():
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # see `has_hung`
+            child = os.fork()
+        if child:
             status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
             self.has_hung = status == -signal.SIGALRM
             return status == 0

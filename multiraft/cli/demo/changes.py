@@ -166,7 +166,8 @@ class Changes:
 
 
 def _row(found: Found, host: ClusterHost) -> Found:
-    return next(each for each in found["hosts"] if each["address"] == host.listen)
+    rows: list[Found] = found["hosts"]
+    return next(each for each in rows if each["address"] == host.listen)
 
 
 def _progress(found: Found | None) -> object:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import cbor2
@@ -95,7 +95,7 @@ async def register(router: Router, reconciler: Reconciler, site: Site, join: Seq
     host = router.host
     while True:
         own = reconciler.own
-        row = (host.id, host.address, *attrs.astuple(site))
+        row: tuple[Any, ...] = (host.id, host.address, *attrs.astuple(site))
         # Not as a `Site`: what the table has may be what a site refuses, and is to be put right.
         known = None if own is None else (own.address, own.zone, own.machine, own.capacity)
         if own is not None and known == row[1:] and own.address not in own.former:

@@ -160,7 +160,7 @@ class Report:
         calls, total_ms = later[1] if later[1:] else (0, 0.0)
         reads = later[2] if later[2:] else {}
         added = tuple(misses), (calls, total_ms), reads, later[3] if later[3:] else None
-        last = [*later[4:7], *(Writing(*each[:3]) for each in later[7:8])]
+        last: list[Any] = [*later[4:7], *(Writing(*each[:3]) for each in later[7:8])]
         return cls(number, not_ready, tuple(hears), leads, *load, *added, *last)
 
 

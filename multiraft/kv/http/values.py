@@ -26,8 +26,8 @@ _BYTES, _ARRAY = 2, 4
 
 async def read_value(db: Database, key: bytes, pool: Pool, space: Reservation) -> bytes | Refused | None:
     """Read a string, with space reserved for it."""
-    value: bytes | Refused | None
-    (value,) = await read_within(db, [(strings.get, key)], pool, space, _value_bytes)
+    results = await read_within(db, [(strings.get, key)], pool, space, _value_bytes)
+    value: bytes | Refused | None = results[0]
     return value
 
 
