@@ -154,6 +154,8 @@ $(RUNTIME_STAMP): pyproject.toml constraints.txt .python-version
 		echo "'$(PYTHON) -m venv' failed; on Debian and Ubuntu it is in the package python3-venv." >&2; exit 1; }
 	@$(PIP) setuptools cython
 	@$(INSTALL) .
+	@$(BIN)/python -c 'import rocksdict' 2>/dev/null || echo "$$($(BIN)/python -V) has no RocksDB, so the demo and" \
+		"many tests will fail. For those:  make clean; make PYTHON=/path/to/python$(PYTHON_VERSION)" >&2
 	@touch $@
 
 $(STAMP): $(RUNTIME_STAMP)

@@ -10,6 +10,8 @@ WRONG_SQL: Final = (
     *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT),
 )
 """Every replica gets these errors. LOCKED and ABORT come from a DROP or pragma while the same call reads."""
+WRONG_VALUE: Final = (sqlite3.Error, BufferError, OverflowError, TypeError, ValueError)
+"""What sqlite3 raises for a statement or a parameter."""
 
 SEARCH_INDEX: Final = "an FTS5 table does not match its content: run its 'rebuild' command first"
 
@@ -26,3 +28,13 @@ def code_of(error: BaseException) -> int | None:
 def is_search_mismatch(error: BaseException) -> bool:
     """FTS5 reports damage if the application has not kept it in step with an external table."""
     return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_CORRUPT_VTAB
+
+
+def without_stale(error: Exception) -> Exception:
+    """If sqlite3 cannot bind a parameter, it puts the connection's last status on top of that error.
+
+    The status depends on which statements were reused, so it differs between replicas. The error below it has
+    never left sqlite3, and so has no traceback, unlike one that the application is handling.
+    """
+    below = error.__context__
+    return below if isinstance(below, WRONG_VALUE) and below.__traceback__ is None else error

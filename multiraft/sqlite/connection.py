@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import closing
 from functools import cache, partial
@@ -16,7 +17,14 @@ from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.sqlite import hazards, rebuilds, rules, text
 from multiraft.sqlite.authorizer import authorize
 from multiraft.sqlite.call import DATES_MAX, PYTHON_STEPS, TICK_STEPS, Again, Call, Statement
-from multiraft.sqlite.codes import SEARCH_INDEX, WRONG_SQL, code_of, is_search_mismatch
+from multiraft.sqlite.codes import (
+    SEARCH_INDEX,
+    WRONG_SQL,
+    WRONG_VALUE,
+    code_of,
+    is_search_mismatch,
+    without_stale,
+)
 from multiraft.sqlite.schema import Schema
 
 PAGE_BYTES: Final = 4096
@@ -314,9 +322,10 @@ class Connection(sqlite3.Connection):
         call = self._current()
         try:
             return method(*arguments)
-        except MemoryError as error:
-            call.fail(error)
-        except (sqlite3.Error, BufferError, OverflowError, TypeError, ValueError) as error:
+        except MemoryError as raised:
+            call.fail(raised)
+        except WRONG_VALUE as raised:
+            error = without_stale(raised)
             code, refusal = code_of(error), call.refusal
             if code == sqlite3.SQLITE_READONLY and call.is_read:
                 refusal = "a query cannot change the database: use a proposal instead, as `execute` does"
@@ -467,7 +476,14 @@ class Cursor(sqlite3.Cursor):
         executemany = super().executemany
 
         def execute(sql: str, _: None) -> None:
-            executemany(sql, map(partial(_by_number, numbers), parameters) if numbers else parameters)
+            rows = map(partial(_by_number, numbers), parameters) if numbers else parameters
+            if not text.has_returning(sql):
+                executemany(sql, rows)
+                return
+            executemany(sql, ())  # it refuses what is no write
+            with closing(sqlite3.Cursor(self.connection)) as cursor:  # sqlite3 would skip some, or fail
+                for row in rows:
+                    deque(cursor.execute(sql, row), maxlen=0)
 
         self.connection._start(execute, sql, None)
         return self

@@ -72,6 +72,10 @@ def words(sql: str) -> list[str]:
     return [found[1].lower().strip('"`[]') for found in _TOKEN.finditer(sql) if found[1]]
 
 
+def has_returning(sql: str) -> bool:
+    return "returning" in sql.lower() and bool(re.search(r"\breturning\b", unquoted(sql)))
+
+
 def tokens(sql: str) -> Iterator[str]:
     """Names and strings as SQLite reads them."""
     for found in _NAME.finditer(sql):

@@ -17,12 +17,20 @@ from multiraft.runtime import system
 from multiraft.sqlite import rules
 from multiraft.sqlite.connection import PAGE_BYTES
 from multiraft.sqlite.files import APPLICATION_ID
+from multiraft.sqlite.text import quoted
 from multiraft.sqlite.uploads import PARTS, why_unfit
 
 HEADER_BYTES: Final = 100
 UNSAFE: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA secure_delete = OFF;"
 """For a scratch file."""
 STATISTICS: Final = tuple(f"sqlite_stat{number}" for number in (1, 2, 3, 4))
+COMPUTED_INDEXES: Final = """
+SELECT DISTINCT i.name, i.partial
+FROM sqlite_master t, pragma_index_list(t.name) i, pragma_index_info(i.name) c
+WHERE t.type = 'table' AND t.rootpage AND (
+    i.partial OR c.cid = -2 OR c.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2)
+)"""
+"""Those with a condition, an expression or a virtual column."""
 
 
 def check_target(path: Path) -> None:
@@ -64,7 +72,7 @@ def prepare_load(source: Path, key: bytes, scratch: Path) -> Path:
         if source.is_dir():
             _unpack(_snapshot_in(source, key), readable := scratch / "unpacked")
         with closing(_opened(readable)) as db:
-            _check_intact(db, readable)  # of the source: copying might skip a damaged part
+            outdated = _check_intact(db, readable)  # of the source: copying might skip a damaged part
             db.executescript(f"PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE")
             _copy(db, copy)
         with closing(sqlite3.connect(copy, isolation_level=None)) as db:
@@ -72,6 +80,8 @@ def prepare_load(source: Path, key: bytes, scratch: Path) -> Path:
             _strip(db, keeps_receipts=readable != source)
             if (reason := why_unfit(db)) is not None:
                 raise sqlite3.DatabaseError(reason)
+            for index in outdated:
+                db.execute(f"REINDEX main.{quoted(index)}")
     except (sqlite3.Error, SnapshotInvalid, UnicodeDecodeError) as error:
         raise Abort(f"{source} cannot be loaded: {error}") from None
     return copy
@@ -104,14 +114,27 @@ def _opened(path: Path) -> sqlite3.Connection:
     return sqlite3.connect(f"{path.as_uri()}?{options}", uri=True, isolation_level=None)
 
 
-def _check_intact(db: sqlite3.Connection, path: Path) -> None:
+def _check_intact(db: sqlite3.Connection, path: Path) -> list[str]:
+    """Returns the indexes to rebuild: the SQLite that wrote them may have rounded or formatted otherwise."""
     db.execute("PRAGMA ignore_check_constraints = ON")
+    outdated = set[str]()
+    computed = db.execute(COMPUTED_INDEXES).fetchall()
     for (finding,) in db.execute(f"PRAGMA integrity_check({1 << 30})"):
-        if rules.is_damage(finding):
+        if not rules.is_damage(finding):
+            continue
+        named = {
+            index
+            for index, is_partial in computed
+            if (finding.endswith(f" index {index}") or finding.startswith(f"index {index} stores "))
+            and (is_partial or not finding.startswith("wrong # of entries"))
+        }
+        if finding.startswith("***") or not named:
             raise sqlite3.DatabaseError(f"it is damaged: {finding:.300}")
+        outdated |= named
     [(page_bytes,)] = db.execute("PRAGMA page_size")
     if path.stat().st_size % page_bytes:  # SQLite would read zeros for the rest
         raise sqlite3.DatabaseError("it is truncated")
+    return sorted(outdated)
 
 
 def _copy(db: sqlite3.Connection, path: Path) -> None:

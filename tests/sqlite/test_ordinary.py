@@ -3,6 +3,7 @@
 import sqlite3
 import time
 from contextlib import closing, suppress
+from functools import partial
 
 import pytest
 
@@ -242,6 +243,56 @@ def test_an_empty_statement_does_not_repeat_an_earlier_error(timed, empty):
     for _ in range(2):
         assert timed.propose(catching("INSERT INTO t VALUES (1)", empty)) == ["SQLITE_CONSTRAINT_UNIQUE"]
         assert timed.ask(catching("SELECT missing", empty)) == ["other"]
+
+
+@pytest.mark.parametrize("bad", [[1], 2**70, "\ud800"])
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize("is_many", [False, True])
+def test_a_bad_parameter_aborts_alike_whatever_ran_before(timed, bad, is_first, is_many):
+    def write(value, db):
+        sql = "INSERT INTO u VALUES (coalesce(?, ?))"
+        rows = ([value, 7] if is_first else [7, value] for _ in db.execute("SELECT * FROM t"))
+        if is_many:
+            db.executemany(sql, rows)
+        for row in rows:
+            db.execute(sql, row)
+
+    timed.script("CREATE TABLE t (v); CREATE TABLE u (v); INSERT INTO t VALUES (1), (2), (3)")
+    reasons = set()
+    for _ in range(2):
+        with pytest.raises(Abort, match=r"not supported|too large|surrogates") as refused:
+            timed.propose(partial(write, bad))
+        reasons.add(str(refused.value))
+        timed.propose(partial(write, 1))
+    assert len(reasons) == 1
+    assert timed.ask("SELECT count() FROM u") == [(6,)]
+
+
+def test_an_error_that_is_being_handled_does_not_replace_the_next(timed):
+    def write(db):
+        try:
+            db.execute("INSERT INTO t VALUES (?)", [[]])
+        except sqlite3.ProgrammingError:
+            return catching("INSERT INTO t VALUES (1), (1)")(db)
+
+    timed.script("CREATE TABLE t (v UNIQUE)")
+    assert timed.propose(write) == ["SQLITE_CONSTRAINT_UNIQUE"]
+
+
+@pytest.mark.parametrize(
+    ("sql", "rows", "rowcount"),
+    [
+        ("INSERT INTO t VALUES (?) RETURNING v", [(1,), (2,), (3,)], 0),
+        ("INSERT INTO t VALUES (:v)returning*", [{"v": 1}, (2,), {"v": 3}], 0),
+        ("INSERT INTO t VALUES (NULL) RETURNING v", [()] * 3, 0),
+        ("INSERT INTO t VALUES ('returning') -- returning", [()] * 3, 3),
+    ],
+)
+def test_executemany_with_returning_writes_every_row(timed, sql, rows, rowcount):
+    timed.script("CREATE TABLE t (v)")
+    for count in (3, 6):
+        assert timed.propose(lambda db: db.executemany(sql, iter(rows)).rowcount) == rowcount
+        assert timed.ask("SELECT count() FROM t") == [(count,)]
 
 
 def test_a_cached_statement_does_not_keep_a_pragma_or_a_schema(timed):
