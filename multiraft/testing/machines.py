@@ -347,6 +347,8 @@ class _Expected:
         """Its state is on disk."""
         self.lines = 0
         """Of code, that a durable machine runs for its first entries: a crash comes at one of them."""
+        self.own_lines: list[int] = []
+        """The numbers of those outside the standard library."""
         if self.durable:
             if again.applied_index != entries[-1].index:
                 raise AssertionError(
@@ -356,7 +358,8 @@ class _Expected:
             del again
             if (left := make().applied_index) != 0:
                 raise AssertionError(f"after discard a new machine has applied_index {left}")
-            self.lines = _lines(make, entries[:BATCH_MAX])
+            ran = _lines(make, entries[:BATCH_MAX])
+            self.lines, self.own_lines = len(ran.seen), ran.own
 
     def compare(self, other: _Expected | None) -> None:
         """With the same life in another process, if there was one."""
@@ -480,6 +483,9 @@ class _Life:
     def run(self) -> None:
         choices = (self._apply, self._apply, self._query, self._take_snapshot, self._restart, self._install)
         with _reported(self._seed, self._story):
+            if hasattr(os, "fork") and self._seed in range(len(self._expected.own_lines)):
+                # Random crashes would often miss a fault that is one line wide.
+                self._reopen(self._expected.entries[:BATCH_MAX], self._expected.own_lines[self._seed])
             for _ in range(STEPS):
                 self._random.choice(choices)()
             while self._count < len(self._expected.entries):
@@ -566,12 +572,16 @@ class _Life:
             if self._snapshot is not None and self._random.random() < 0.5:
                 self._install()
             return
+        entries = self._next()
+        crashes = entries and hasattr(os, "fork") and self._random.random() < 0.7
+        self._reopen(entries, self._random.randrange(self._expected.lines + 1) if crashes else None)
+
+    def _reopen(self, entries: list[Entry], lines: int | None) -> None:
+        """With `lines`, a process in between applies the entries, and crashes after so many lines."""
         del self._machine
         self._make.application.stop()
         gc.collect(1)  # so that files in cycles are closed
-        entries = self._next()
-        if entries and hasattr(os, "fork") and self._random.random() < 0.7:
-            lines = self._random.randrange(self._expected.lines + 1)
+        if lines is not None:
             self._story.append(
                 f"crash while applying {_named(entries)}, after {counts.count(lines, 'line')} of its code"
             )
@@ -898,9 +908,9 @@ def _counted(entries: int) -> str:
     return counts.count(entries, "entry", "entries")
 
 
-def _lines(make: MakeOne, entries: list[Entry]) -> int:
-    """How many lines of code apply `entries`, each counted once."""
+def _lines(make: MakeOne, entries: list[Entry]) -> Lines:
+    """The lines of code that apply `entries`, each counted once."""
     machine, ran = make(), Lines()
     ran.run(partial(machine.apply, entries))
     machine.discard()
-    return len(ran.seen)
+    return ran

@@ -134,6 +134,8 @@ class Lines:
     def __init__(self, before_new: Callable[[int], object] = int) -> None:
         self._before_new = before_new
         self.seen: set[tuple[CodeType, int]] = set()
+        self.own: list[int] = []
+        """For each line outside the standard library, how many lines came before it."""
 
     def run(self, action: Callable[[], object]) -> None:
         before = sys.gettrace()
@@ -145,6 +147,8 @@ class Lines:
 
     def trace(self, frame: FrameType, event: str, _: object) -> Any:
         if event == "line" and (place := (frame.f_code, frame.f_lineno)) not in self.seen:
+            if str(frame.f_globals.get("__name__")).partition(".")[0] not in sys.stdlib_module_names:
+                self.own.append(len(self.seen))
             self.seen.add(place)
             self._before_new(len(self.seen))
         return self.trace

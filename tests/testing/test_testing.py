@@ -229,7 +229,7 @@ def test_a_good_durable_machine_passes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("kind", [TwoFiles, TwoFilesAfterMuch, LateIndex])
 def test_a_crash_between_state_and_index_is_found(tmp_path: Path, kind: type[OnDisk]) -> None:
     with pytest.raises(AssertionError, match="the first time") as found:
-        check_machine(lambda: kind(tmp_path / "state"), WORDS, queries=QUERIES)
+        check_machine(lambda: kind(tmp_path / "state"), WORDS, queries=QUERIES, seeds=25)
     assert "crash while applying" in str(found.value)
 
 
