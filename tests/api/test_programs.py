@@ -16,8 +16,6 @@ import pytest
 FOLDER = Path(__file__).parents[1] / "programs"
 ROOT = Path(__file__).parents[2]
 PROGRAMS = sorted(FOLDER.glob("*.py"))
-# Some leave their own SQLite connections to the garbage collector.
-WARNINGS = ("-W", "error", "-W", "ignore:unclosed database:ResourceWarning")
 
 
 def test_there_are_programs() -> None:
@@ -29,7 +27,7 @@ def test_there_are_programs() -> None:
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
 def test_a_program_runs_to_its_end(program: Path, tmp_path: Path) -> None:
     done = subprocess.run(
-        [sys.executable, *WARNINGS, "-m", "tests.steady", str(program)],
+        [sys.executable, "-W", "error", "-m", "tests.steady", str(program)],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path)},
         capture_output=True,

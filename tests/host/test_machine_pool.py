@@ -71,7 +71,10 @@ async def test_slow_groups_are_named_and_do_not_stall_the_host(tmp_path, threads
             for group in groups:
                 nursery.start_soon(group.query, gate)
             await until(lambda: len(host.slow_groups) == busy)
-            assert "group 1 is slow" in " ".join((await host.health()).warnings)
+            first = sorted((await host.health()).warnings[:busy])  # threads start in any order
+            assert [each.partition(":")[0] for each in first] == [
+                f"group {n + 1} is slow" for n in range(busy)
+            ]
             assert "is slow" in groups[0].status().warnings[-1]
             if busy < threads:
                 for group in groups:

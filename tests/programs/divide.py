@@ -3,6 +3,7 @@
 import json
 import sqlite3
 import tempfile
+import weakref
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 
@@ -24,6 +25,7 @@ class Store:
 
     def __init__(self, path: str) -> None:
         self.db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+        weakref.finalize(self, self.db.close)
         self.db.executescript(SCHEMA)
 
     def __call__(self, group_id: int) -> "Words":
