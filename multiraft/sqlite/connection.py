@@ -462,7 +462,7 @@ class Cursor(sqlite3.Cursor):
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         sql = self._plain(sql)
         if _may_have_names(sql) and not isinstance(parameters, dict) and hasattr(parameters, "__getitem__"):
-            sql, _ = text.numbered(sql)
+            sql, parameters = _for_sequence(sql, parameters)
         self.connection._start(super().execute, sql, parameters)
         call, columns = self.connection._current(), self.description
         # The authorizer is not asked about EXPLAIN.
@@ -472,7 +472,7 @@ class Cursor(sqlite3.Cursor):
 
     def executemany(self, sql: str, parameters: Any, /) -> Self:
         sql = self._plain(sql)
-        sql, numbers = text.numbered(sql) if _may_have_names(sql) else (sql, {})
+        sql, numbers, _ = text.numbered(sql) if _may_have_names(sql) else (sql, {}, 0)
         executemany = super().executemany
 
         def execute(sql: str, _: None) -> None:
@@ -564,6 +564,18 @@ def _is_command(statement: Statement, table: str) -> bool:
 def _may_have_names(sql: object) -> bool:
     """Stored calls may bind a sequence to named parameters, which sqlite3 refuses."""
     return isinstance(sql, str) and any(mark in sql for mark in ":@$#")
+
+
+def _for_sequence(sql: str, values: Any) -> tuple[str, Any]:
+    """The statement and its parameters, in a form that sqlite3 takes.
+
+    Columns are named after the statement's text, so that changes only if no dict can stand for the values.
+    """
+    numbered = text.numbered(sql)
+    names = dict.fromkeys(name[1:] for name in numbered.numbers)
+    if isinstance(values, (tuple, list)) and 0 < len(names) == numbered.highest == len(values):
+        return sql, dict(zip(names, values, strict=True))
+    return numbered.sql, values
 
 
 def _by_number(numbers: dict[str, int], row: Any) -> Any:

@@ -6,18 +6,21 @@ import re
 import sqlite3
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 _QUOTED: Final = r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?"""
 _COMMENT: Final = r"--.*|/\*(?s:.*?)(?:\*/|\Z)"
-_WORD: Final = r"[\w$\x80-\U0010ffff]+"
+_LETTER: Final = r"[\w$\x80-\U0010ffff]"
+_WORD: Final = f"{_LETTER}+"
 _QUOTED_OR_END: Final = re.compile(f"{_QUOTED}|{_COMMENT}|;")
 _TOKEN: Final = re.compile(rf"""{_COMMENT}|((?:'[^']*')+|(?:"[^"]*")+|{_QUOTED}|[\w$]+|\S)""")
 _NAME: Final = re.compile(rf"""{_COMMENT}|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|{_QUOTED}|{_WORD}|\S)""")
 _UNISTR: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|\bunistr\(('(?:[^'\\]|''|\\\\|\\u00[01][0-9a-f])*+')\)")
 _MARK: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\ufeff)|{_WORD}")
 _ESCAPE: Final = re.compile(r"\\(?:u(....)|\\)")
-_PARAMETER: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\?\d*|[:@#][\w$]+|(?<![\w$])\$[\w$]+)")
+_NAMED: Final = rf"(?:[:@#]|(?<!{_LETTER})\$)(?:::)*+{_LETTER}(?:{_LETTER}|::)*+(?:\([^\s)]*+\))?"
+"""In SQLite, all of `$1::text` or `$a(x)` is the name of a parameter."""
+_PARAMETER: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\?[0-9]*|{_NAMED})")
 
 
 def statements(script: str) -> Iterator[str]:
@@ -48,8 +51,18 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def numbered(sql: str) -> tuple[str, dict[str, int]]:
-    """The statement with `?N` for each named parameter, as SQLite numbers them, and the names' numbers."""
+class Numbered(NamedTuple):
+    """A statement in the form to which sqlite3 binds a sequence."""
+
+    sql: str
+    """With `?N` for each named parameter, as SQLite numbers them."""
+    numbers: dict[str, int]
+    """By name, with its first character."""
+    highest: int
+    """How many values it takes."""
+
+
+def numbered(sql: str) -> Numbered:
     numbers: dict[str, int] = {}
     highest = 0
 
@@ -64,7 +77,7 @@ def numbered(sql: str) -> tuple[str, dict[str, int]]:
             highest = numbers[name] = highest + 1
         return f"?{numbers[name]}"
 
-    return _PARAMETER.sub(number, sql), numbers
+    return Numbered(_PARAMETER.sub(number, sql), numbers, highest)
 
 
 def words(sql: str) -> list[str]:

@@ -211,10 +211,12 @@ def test_a_search_table_that_is_out_of_step_stops_no_replica(timed):
     assert timed.ask(FIND) == []
 
 
-NAMES = [("$1, $2", [1, 2]), (":a, :b", (1, 2)), ("?, @x", [1, 2]), (":a, ?1 + /* :c */ :b - 1", [1, 2])]
+NAMES = ["$1, $2", "$2, $1", ":a, :b", "$1::int, :a::b", "$a(x), $a(y)", ":€, :£", ":a, ?1 + :b - 1"]
+MIXED = ["?, @x", ":a, @a", "?, $2::int", "?1, /* :c */ $a(x)"]
 
 
-@pytest.mark.parametrize(("marks", "values"), NAMES)
+@pytest.mark.parametrize("marks", [*NAMES, *MIXED])
+@pytest.mark.parametrize("values", [[1, 2], (1, 2)])
 def test_a_sequence_binds_named_parameters(machine, marks, values):
     def write(db):
         db.execute("CREATE TABLE u (a, b, c)")
@@ -224,7 +226,23 @@ def test_a_sequence_binds_named_parameters(machine, marks, values):
 
     machine.apply([Entry(2, 1, write)])
     assert machine.ask("SELECT * FROM u") == [(1, 2, ":d")] * 4
-    assert ":a" not in text.numbered(marks)[0]
+    assert ":a" not in text.numbered(marks).sql
+
+
+@pytest.mark.parametrize("marks", NAMES)
+def test_columns_keep_the_names_of_parameters(timed, marks):
+    def columns(db):
+        db.execute(f"CREATE TABLE u AS SELECT {marks}", [1, 2])
+        cursors = db.execute(f"SELECT {marks}", [1, 2]), db.execute("SELECT * FROM u")
+        return [[column[0] for column in cursor.description] for cursor in cursors]
+
+    assert timed.propose(columns) == [marks.split(", ")] * 2
+
+
+@pytest.mark.parametrize("marks", [*NAMES, *MIXED])
+@pytest.mark.parametrize("values", [[1], [1, 2, 3]])
+def test_a_sequence_needs_one_value_for_each_name(timed, marks, values):
+    timed.refuses(lambda db: db.execute(f"SELECT {marks}", values), "Incorrect number of bindings")
 
 
 def test_statements_are_prepared_once(timed, monkeypatch):
