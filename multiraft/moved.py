@@ -62,12 +62,14 @@ def gained_fields(kind: T) -> T:
     return kind
 
 
-def pickled_as_of(module: str, *kinds: type) -> None:
+def pickled_as_of(module: str, *kinds: type[Any]) -> None:
     """Have pickles of classes that have moved name a module in which earlier releases find them too."""
     for kind in kinds:
-        if present_name(module) == kind.__module__:  # `get_type_hints` and `inspect` look for it there
-            sys.modules.setdefault(module, sys.modules[kind.__module__])
-        kind.__module__ = module
+        home, first_line = kind.__module__, vars(kind).get("__firstlineno__")
+        kind.__module__ = module  # which deletes `__firstlineno__`
+        if present_name(module) == home:  # `get_type_hints` and `inspect` look for it there
+            sys.modules.setdefault(module, sys.modules[home])
+            kind.__firstlineno__ = first_line
 
 
 class MovedModules:

@@ -159,10 +159,11 @@ def test_pickles_of_what_has_moved_name_a_module_that_earlier_releases_have():
 def test_the_engine_s_modules_keep_their_former_names_and_load_once(first):
     program = f"""
 {first}
-import importlib, pickle, pkgutil, typing, multiraft.engine
+import importlib, inspect, pickle, pkgutil, typing, multiraft.engine
 from multiraft import Host, HostStatistics
 
 assert "scheduler" in typing.get_type_hints(HostStatistics)
+assert "class Host" in inspect.getsource(Host) and "class HostStatistics" in inspect.getsource(HostStatistics)
 assert b"multiraft.host.host" in pickle.dumps(HostStatistics)
 assert pickle.loads(b"cmultiraft.engine\\nHostStatistics\\n.") is HostStatistics
 assert multiraft.engine.Host is multiraft.host.host.Host is Host
