@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import cache, partial
 from itertools import islice
@@ -480,10 +479,13 @@ class Cursor(sqlite3.Cursor):
             if not text.has_returning(sql):
                 executemany(sql, rows)
                 return
+            call = self.connection._current()
+            statement = call.statement
             executemany(sql, ())  # it refuses what is no write
-            with closing(sqlite3.Cursor(self.connection)) as cursor:  # sqlite3 would skip some, or fail
-                for row in rows:
-                    deque(cursor.execute(sql, row), maxlen=0)
+            for row in rows:  # sqlite3 would skip some, or fail
+                call.statement = statement  # making the row may have run another one
+                # SQLite makes all changes before it returns the first row.
+                sqlite3.Cursor(self.connection).execute(sql, row).close()
 
         self.connection._start(execute, sql, None)
         return self
@@ -573,7 +575,7 @@ def _for_sequence(sql: str, values: Any) -> tuple[str, Any]:
     """
     numbered = text.numbered(sql)
     names = dict.fromkeys(name[1:] for name in numbered.numbers)
-    if isinstance(values, (tuple, list)) and 0 < len(names) == numbered.highest == len(values):
+    if isinstance(values, Sequence) and 0 < len(names) == numbered.highest == len(values):
         return sql, dict(zip(names, values, strict=True))
     return numbered.sql, values
 

@@ -233,7 +233,7 @@ def test_a_sequence_binds_named_parameters(machine, marks, values):
 def test_columns_keep_the_names_of_parameters(timed, marks):
     def columns(db):
         db.execute(f"CREATE TABLE u AS SELECT {marks}", [1, 2])
-        cursors = db.execute(f"SELECT {marks}", [1, 2]), db.execute("SELECT * FROM u")
+        cursors = db.execute(f"SELECT {marks}", range(2)), db.execute("SELECT * FROM u")
         return [[column[0] for column in cursor.description] for cursor in cursors]
 
     assert timed.propose(columns) == [marks.split(", ")] * 2
@@ -311,6 +311,20 @@ def test_executemany_with_returning_writes_every_row(timed, sql, rows, rowcount)
     for count in (3, 6):
         assert timed.propose(lambda db: db.executemany(sql, iter(rows)).rowcount) == rowcount
         assert timed.ask("SELECT count() FROM t") == [(count,)]
+
+
+@pytest.mark.parametrize("returning", ["", "RETURNING v", "RETURNING CAST(x'ff' AS TEXT)"])
+@pytest.mark.parametrize("nested", ["SELECT ? + 1", "INSERT INTO audit VALUES (?) RETURNING v + 1"])
+def test_the_rows_of_executemany_may_come_from_other_statements(timed, returning, nested):
+    def write(db):
+        rows = (db.execute(nested, [number]).fetchall()[0] for number in (10, 20))
+        db.executemany(f"INSERT INTO t VALUES (?) {returning}", rows)
+
+    timed.script("CREATE TABLE t (v); CREATE TABLE audit (v)")
+    for times in (1, 2):  # the second reuses the statements
+        timed.propose(write)
+        assert timed.ask("SELECT v FROM t") == [(11,), (21,)] * times
+        assert timed.ask("SELECT v FROM audit") == ([(10,), (20,)] * times if "audit" in nested else [])
 
 
 def test_a_cached_statement_does_not_keep_a_pragma_or_a_schema(timed):
