@@ -212,6 +212,9 @@ class Call:
             self._cursors_max = max(self._cursors_max, 2 * len(self.cursors))
         self.cursors.append(ref(cursor))
 
+    def has_several_cursors(self) -> bool:
+        return sum(each() is not None for each in self.cursors) > 1
+
     def fail(self, error: Exception) -> NoReturn:
         self.failure = self.failure or error
         raise self.failure

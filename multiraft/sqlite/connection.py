@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable
+from contextlib import closing, suppress
 from functools import cache, partial
 from itertools import islice
 from operator import length_hint
@@ -266,6 +266,9 @@ class Connection(sqlite3.Connection):
             raise Abort(f"{min(parts)} belongs to an FTS5 table: change that one instead")
         if not call.modes.is_exact and any(_is_command(statement, each) for each in self.schema.virtual):
             raise Again(is_exact=True)
+        if statement.concatenates and call.has_reused and (self.schema.virtual or call.has_several_cursors()):
+            # The ticks of any open statement set its limit, and those of a reused one differ by replica.
+            raise Again(is_exact=True)
         if not call.has_new_rules:  # no log of an earlier release has virtual tables
             return
         is_migration = statement.sets_version or not statement.actions.isdisjoint(rules.MIGRATES)
@@ -483,9 +486,11 @@ class Cursor(sqlite3.Cursor):
             statement = call.statement
             executemany(sql, ())  # it refuses what is no write
             for row in rows:  # sqlite3 would skip some, or fail
-                call.statement = statement  # making the row may have run another one
-                # SQLite makes all changes before it returns the first row.
-                sqlite3.Cursor(self.connection).execute(sql, row).close()
+                latest, call.statement = call.statement, statement  # making the row may have run another one
+                try:  # SQLite makes all changes before it returns the first row
+                    sqlite3.Cursor(self.connection).execute(sql, row).close()
+                finally:
+                    call.statement = latest
 
         self.connection._start(execute, sql, None)
         return self
@@ -575,8 +580,9 @@ def _for_sequence(sql: str, values: Any) -> tuple[str, Any]:
     """
     numbered = text.numbered(sql)
     names = dict.fromkeys(name[1:] for name in numbered.numbers)
-    if isinstance(values, Sequence) and 0 < len(names) == numbered.highest == len(values):
-        return sql, dict(zip(names, values, strict=True))
+    with suppress(Exception):  # sqlite3 then says what is wrong with the values
+        if 0 < len(names) == numbered.highest == len(values):
+            return sql, {name: values[index] for index, name in enumerate(names)}
     return numbered.sql, values
 
 

@@ -18,7 +18,7 @@ _NAME: Final = re.compile(rf"""{_COMMENT}|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)
 _UNISTR: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|\bunistr\(('(?:[^'\\]|''|\\\\|\\u00[01][0-9a-f])*+')\)")
 _MARK: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\ufeff)|{_WORD}")
 _ESCAPE: Final = re.compile(r"\\(?:u(....)|\\)")
-_NAMED: Final = rf"(?:[:@#]|(?<!{_LETTER})\$)(?:::)*+{_LETTER}(?:{_LETTER}|::)*+(?:\([^\s)]*+\))?"
+_NAMED: Final = rf"(?:[:@#]|(?<!{_LETTER})\$)(?:::)*+{_LETTER}(?:{_LETTER}|::)*+(?:\([^ \t-\r)]*+\))?"
 """In SQLite, all of `$1::text` or `$a(x)` is the name of a parameter."""
 _PARAMETER: Final = re.compile(rf"{_QUOTED}|{_COMMENT}|(\?[0-9]*|{_NAMED})")
 

@@ -4,6 +4,7 @@ import sqlite3
 import time
 from contextlib import closing, suppress
 from functools import partial
+from types import MappingProxyType
 
 import pytest
 
@@ -239,6 +240,26 @@ def test_columns_keep_the_names_of_parameters(timed, marks):
     assert timed.propose(columns) == [marks.split(", ")] * 2
 
 
+class Ring:
+    """Iterating over it never ends."""
+
+    def __len__(self):
+        return 2
+
+    def __getitem__(self, index):
+        return index % 2
+
+
+def test_any_sequence_is_read_by_index(timed):
+    timed.propose(lambda db: db.execute("CREATE TABLE u AS SELECT :a, :b(x\xa0y)", Ring()) and None)
+    assert timed.ask("SELECT `:a`, `:b(x\xa0y)` FROM u") == [(0, 1)]
+
+
+@pytest.mark.parametrize("values", [range(2**70), MappingProxyType({"a": 1})])
+def test_what_is_no_usable_sequence_stops_no_replica(timed, values):
+    timed.refuses(lambda db: db.execute("SELECT :a", values))
+
+
 @pytest.mark.parametrize("marks", [*NAMES, *MIXED])
 @pytest.mark.parametrize("values", [[1], [1, 2, 3]])
 def test_a_sequence_needs_one_value_for_each_name(timed, marks, values):
@@ -325,6 +346,45 @@ def test_the_rows_of_executemany_may_come_from_other_statements(timed, returning
         timed.propose(write)
         assert timed.ask("SELECT v FROM t") == [(11,), (21,)] * times
         assert timed.ask("SELECT v FROM audit") == ([(10,), (20,)] * times if "audit" in nested else [])
+
+
+PATHS = "WITH RECURSIVE s(p) AS (SELECT 'a' UNION ALL SELECT p || '/a' FROM s LIMIT 3) SELECT p FROM s"
+COUNT = "INSERT INTO t SELECT max(?, count()) FROM numbers WHERE v > 9"
+SCAN = "SELECT v FROM numbers"
+
+
+def insert_after_a_recursion(db):
+    def rows():
+        db.execute(PATHS).fetchall()
+        yield from [(0,), ("x" * 70_000,)]
+
+    db.executemany(COUNT, rows())
+
+
+def fetch_after_a_recursion(db):
+    cursor = db.execute(SCAN)
+    db.execute(PATHS).fetchall()
+    cursor.fetchall()
+
+
+@pytest.mark.parametrize("write", [insert_after_a_recursion, fetch_after_a_recursion])
+def test_the_limit_of_a_recursion_does_not_depend_on_what_ran_before(timed, write):
+    """A reused statement counts its earlier steps, so only a replica that has run it would abort."""
+
+    def fill(db):
+        db.executescript("CREATE TABLE t (v); CREATE TABLE numbers (v)")
+        db.executemany("INSERT INTO numbers VALUES (?)", zip([*range(3000), "x" * 70_000]))
+
+    def without_recursion(db):
+        db.execute(SCAN).fetchall()
+        db.execute(COUNT, [0])
+
+    timed.propose(fill)
+    for earlier in range(12):
+        timed.close()
+        for _ in range(earlier):
+            timed.propose(without_recursion)
+        timed.propose(write)
 
 
 def test_a_cached_statement_does_not_keep_a_pragma_or_a_schema(timed):
