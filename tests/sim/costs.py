@@ -89,6 +89,11 @@ class HostCosts:
         for index, payload in enumerate(run.payloads, run.first):
             entries[index] = _Entry(len(payload) + ENTRY_WEIGHT, now)
 
+    def begins_file(self, group, path):
+        """A program's file is its own from the rename on, also if the host dies before the write returns."""
+        if self._files_owed[group]:
+            self.waiting.of_programs.add(path)
+
     def wrote(self, file):
         group = file.group
         self._accounts[group].files.add(file.snapshot.index)

@@ -8,7 +8,7 @@ import errno
 
 import attrs
 
-from multiraft.storage.snapshots import SnapshotFiles
+from multiraft.storage.snapshots import SnapshotFiles, snapshot_name
 from multiraft.testing.simulator.process import DATA_DIR
 from tests.sim.plan import STORED_BYTES_MAX
 
@@ -30,8 +30,9 @@ class SizedSnapshots(SnapshotFiles):
     def files(self, group):
         return [self.sized(file) for file in super().files(group)]
 
-    def write(self, *state):
-        file = self.sized(super().write(*state))
+    def write(self, group, generation, snapshot, chunks):
+        self._costs.begins_file(group, f"{DATA_DIR}/snapshots/{group}/{snapshot_name(snapshot)}")
+        file = self.sized(super().write(group, generation, snapshot, chunks))
         self._costs.wrote(file)
         return file
 
