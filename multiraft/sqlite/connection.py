@@ -357,7 +357,7 @@ class Connection(sqlite3.Connection):
         if (call := self._call) is None:
             return
         call.tick()
-        if call.statement.concatenates:
+        if call.statement.concatenates and call.statement.is_prepared:  # or `_before_write` has not seen it
             super().setlimit(sqlite3.SQLITE_LIMIT_LENGTH, PATH_BYTES)
 
     def _refuse(self, reason: str) -> NoReturn:

@@ -367,7 +367,16 @@ def fetch_after_a_recursion(db):
     cursor.fetchall()
 
 
-@pytest.mark.parametrize("write", [insert_after_a_recursion, fetch_after_a_recursion])
+def fetch_after_a_refused_recursion(db):
+    cursor = db.execute(SCAN)
+    with pytest.raises(sqlite3.Error, match="one statement"):
+        db.execute(PATHS + "; SELECT 1")
+    cursor.fetchall()
+
+
+@pytest.mark.parametrize(
+    "write", [insert_after_a_recursion, fetch_after_a_recursion, fetch_after_a_refused_recursion]
+)
 def test_the_limit_of_a_recursion_does_not_depend_on_what_ran_before(timed, write):
     """A reused statement counts its earlier steps, so only a replica that has run it would abort."""
 
