@@ -78,3 +78,12 @@ class HostSettings:
         alone may be shorter than the other's interval: we would give it up again and again.
         """
         return max(self.election_ticks, -(-other.election_ticks * other.tick_us // self.tick_us))
+
+    def may_delay_acks(self, other: HostSettings) -> bool:
+        """Whether an ack to a host with the settings `other` may wait for our next heartbeat interval.
+
+        Two acks can then be both hosts' intervals apart, and it may count a tick more. Its session must
+        outlast that.
+        """
+        gap_us = self.heartbeat_ticks * self.tick_us + (other.heartbeat_ticks + 1) * other.tick_us
+        return gap_us < max(self.election_ticks * self.tick_us, other.election_ticks * other.tick_us)

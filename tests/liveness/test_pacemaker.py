@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from multiraft.agreement import HostSettings
+from multiraft.config import HostConfig
 from multiraft.engine.liveness.beat_timer import BeatTimer
 from multiraft.engine.raft.core import RaftRole
 from multiraft.engine.scheduler.scheduler import Scheduler
 from multiraft.messages import PLACED
+from tests.scheduler import many
 from tests.scheduler.many import Hosts
 
 STEP_S = 0.005
@@ -121,3 +126,38 @@ def test_after_a_pause_what_arrived_is_heard_first() -> None:
     hosts._pump.run_for(0.0)
     follower.run_pass()
     assert heard.is_open
+
+
+@pytest.mark.parametrize(
+    ("heartbeat_ticks", "election_ticks", "is_late"),
+    [(2, 5, False), (3, 5, False), (2, 6, True), (1, 10, True)],
+)
+def test_an_ack_waits_for_the_next_interval_only_if_the_session_outlasts_that(
+    monkeypatch, heartbeat_ticks, election_ticks, is_late
+) -> None:
+    """Two such acks can be two intervals apart. Idle hosts would end their sessions, and elect again."""
+    config = partial(HostConfig, heartbeat_ticks=heartbeat_ticks, election_ticks=election_ticks)
+    settings = HostSettings.of(config(data_dir="/data", listen="127.0.0.1:1"))
+    monkeypatch.setattr(many, "HostConfig", config)
+    monkeypatch.setattr(many, "Hello", partial(many.Hello, settings=settings))
+    hosts = resting()
+    interval_s = heartbeat_ticks * INTERVAL_S
+    hosts.schedulers[0]._beat_timer = BeatTimer(hosts.clock_s + 10 * interval_s, interval_s)
+    second = hosts.schedulers[1]
+    second._beat_timer = BeatTimer(hosts.clock_s + STEP_S, interval_s)
+
+    hosts.turn(2 * STEP_S)
+
+    session = second._sender.peers["127.0.0.1:1"].session
+    assert session.led
+    assert bool(session._flying) == is_late
+
+
+def test_the_intervals_of_both_hosts_decide_whether_an_ack_may_wait() -> None:
+    def settings(heartbeat_ticks):
+        config = HostConfig(data_dir="/data", listen="127.0.0.1:1", heartbeat_ticks=heartbeat_ticks)
+        return HostSettings.of(config)
+
+    assert settings(4).may_delay_acks(settings(4))
+    assert not settings(4).may_delay_acks(settings(5))
+    assert not settings(5).may_delay_acks(settings(4))

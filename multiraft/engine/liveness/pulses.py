@@ -131,10 +131,11 @@ class Pulses:
             if session.has_questions:
                 self._attachments.queue(session)
         if pulse.beat:
-            session.hear_beat(pulse.beat, pulse.urgent)
-            if pulse.urgent:
+            at_once = pulse.urgent or not self._host.settings.may_delay_acks(host.settings)
+            session.hear_beat(pulse.beat, at_once)
+            if at_once:
                 self._attachments.queue(session)
-            elif session is self._pacemaker:
+            if not pulse.urgent and session is self._pacemaker:
                 self.paced = True
 
     def _hear_rows(self, host: Hello, session: Session, rows: list[int]) -> None:
