@@ -14,6 +14,7 @@ from tests.cluster.test_any_key import Words, place, until
 from tests.cluster.word_fleet import (
     kill,
     move,
+    placed,
     start,
 )
 from tests.ranges.simulated_cluster import simulated
@@ -65,6 +66,26 @@ async def test_a_member_that_says_it_is_busy_stays_for_longer_than_a_silent_one(
     began = trio.current_time()
     await move(fleet, 1)
     assert trio.current_time() - began > reconciler.BUSY_TIMES * first.config.leader_wait_s
+
+
+@simulated
+async def test_a_move_does_not_wait_for_a_voter_that_its_host_lacks(fleet):
+    """The host missed the split, and is back. Until that voter is replaced, another loss stops the group."""
+    first, second, third, fourth = await start(fleet, 4, paused=True)
+    await move(fleet, 1, 2, 3)
+    kill(third)
+    right = await first.node.split(b"m")
+    await until(lambda: right in first.node.router.table.groups)
+    await move(fleet, 1, 2, 4)
+    kill(fourth)  # holds the second move back
+    await first.node.move(right, [1, 2, 4])
+    await revive(third, fourth)
+    began = trio.current_time()
+    await placed(fleet, 1, 2, 4, group=right)
+    assert trio.current_time() - began < first.config.leader_wait_s / 2
+    kill(second)
+    await trio.sleep(2)
+    assert await third.node.propose(b"word", b"word") == 1
 
 
 @simulated

@@ -140,8 +140,8 @@ def new_copies_vote_before_they_have_caught_up() -> Iterator[None]:
     """Who answers has all there is, and has had it for long."""
     ask = Reconciler._ask
 
-    async def answers(self: Reconciler, group: Group, members: Any) -> Any:
-        found = await ask(self, group, members)
+    async def answers(self: Reconciler, group: Group, *asked: Any) -> Any:
+        found = await ask(self, group, *asked)
         return {id_: each._replace(applied=1 << 60) for id_, each in found.items()}
 
     def mark(self: Reconciler, group: Group, _: object) -> None:

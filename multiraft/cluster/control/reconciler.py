@@ -468,16 +468,19 @@ class Reconciler:
 
     async def _step(self, row: GroupRow, group: Group, before: Mark) -> Step | str | None:
         """The change to be made, by what the members say now. Ready is who has all from `before`."""
-        members = present(group)
-        answers = await self._ask(group, members)
+        members, absent = present(group), set[MemberId]()
+        answers = await self._ask(group, members, absent)
         ready = {id_ for id_, each in answers.items() if each.applied >= before.index}
         step = self._next_step(row, members, ready)
-        busy = self._busy_at(row, group, step, answers) if isinstance(step, Step) else None
+        # A member that does not run has no requests in flight, and the group lacks a vote until it is gone.
+        busy = self._busy_at(row, group, {*step.remove} - absent, answers) if isinstance(step, Step) else None
         if busy is not None and busy.id not in answers:
             return f"the member at {busy.address} does not answer; waiting for its requests in flight"
         return step if busy is None else f"the member at {busy.address} is finishing its requests in flight"
 
-    def _busy_at(self, row: GroupRow, group: Group, step: Step, said: dict[MemberId, Stand]) -> Member | None:
+    def _busy_at(
+        self, row: GroupRow, group: Group, going: set[MemberId], said: dict[MemberId, Stand]
+    ) -> Member | None:
         """A member that is to go, where somebody waits for what was proposed there, or may yet propose.
 
         Once it is gone, its callers would never know what became of that. Its host proposes nothing more
@@ -490,7 +493,7 @@ class Reconciler:
         waited_s = now - self._ending[row.id][1]
         hosts, numbers = self._router.table.hosts, self._router.table.numbers(present(group))
         gone = {id_ for id_, number in numbers.items() if hosts[number].state is HostState.GONE}
-        for id_ in {*step.remove} - gone - {group.member_id}:  # the own one sees to that itself
+        for id_ in going - gone - {group.member_id}:  # the own one sees to that itself
             stands = said.get(id_)
             if stands is None and self._host.silent_s(group.members[id_].address) > patience_s:
                 continue  # it has had that time already
@@ -597,8 +600,10 @@ class Reconciler:
 
     # --- how members stand ------------------------------------------------------------------------------
 
-    async def _ask(self, group: Group, members: tuple[Member, ...]) -> dict[MemberId, Stand]:
-        """How each member stands that answers now."""
+    async def _ask(
+        self, group: Group, members: tuple[Member, ...], absent: set[MemberId] | None = None
+    ) -> dict[MemberId, Stand]:
+        """How each member stands that answers now. `absent` gets those that their hosts say they lack."""
         answers: dict[MemberId, Stand] = {}
         body = cbor2.dumps([group.id, group.member_id])
         homes = moved(group, self._host.id, self._router.table)
@@ -609,7 +614,10 @@ class Reconciler:
             except MultiraftError:
                 return
             known = len(Stand._fields)  # later versions may say more; one that says less counts as silent
-            if row is not None and row[0] == member.id and len(row) > known:
+            if row is None or row[0] != member.id:
+                if absent is not None:
+                    absent.add(member.id)
+            elif len(row) > known:
                 answers[member.id] = Stand(*row[1 : 1 + known])
 
         attempt = self._too_few_answers.get(group.id, 0) + 1

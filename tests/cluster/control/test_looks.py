@@ -251,7 +251,7 @@ async def test_a_move_does_not_wait_again_for_a_host_that_has_long_been_unreacha
     router = first_host("AAAA")
     router.host.config, router.host.silent_s = SimpleNamespace(leader_wait_s=10), lambda _: silent_s
     row, group = router.table.groups[GROUP], router.host.groups[GROUP]
-    busy = Reconciler(router, lambda _: None)._busy_at(row, group, Step(remove=(3,)), {})
+    busy = Reconciler(router, lambda _: None)._busy_at(row, group, {3}, {})
     assert (busy is not None) == waits
 
 
