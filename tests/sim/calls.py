@@ -10,7 +10,7 @@ import attrs
 import trio
 
 from multiraft.engine.host.tombstones import Tombstones
-from multiraft.errors import GroupExists, GroupMerged, HostClosed, MembershipRejected
+from multiraft.errors import GroupExists, GroupMerged, HostClosed, MemberRemoved, MembershipRejected
 from multiraft.testing.simulator.node import HERE, NodeProcess, without_real_resources
 from multiraft.testing.simulator.process import DATA_DIR
 from multiraft.testing.simulator.tasks import run_tasks, run_until
@@ -86,7 +86,7 @@ class CallHost(SimHost, NodeProcess):
         cluster, way = self.cluster, self._random.randrange(4)
         ids = range(1, cluster.plan.groups + 1)
         lists = {id_: [*cluster.membership(id_).members.values()] for id_ in ids if id_ not in host.groups}
-        refused = (GroupExists, GroupMerged, MembershipRejected, HostClosed)
+        refused = (GroupExists, GroupMerged, MemberRemoved, MembershipRejected, HostClosed)
         if way == 0:
             with suppress(*refused):
                 await host.create_groups(lists)
