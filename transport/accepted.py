@@ -158,8 +158,10 @@ class AcceptedStream:
             return False
         self._read_bytes = BURST_BYTES if len(data) >= READ_BYTES else READ_BYTES
         self._put(data)
-        if self._others or not self._receiving.stream:
+        if not self._receiving.stream:
             return True
+        if self._others:  # mostly a PING: the data beside it does not wait for the task
+            self._news.set()
         data, self._data = self._data, b""
         return offer(data) or self._receiving.owes
 
