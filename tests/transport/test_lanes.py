@@ -104,6 +104,23 @@ async def test_lanes_carry_large_and_small_frames_over_tls(tmp_path: Path) -> No
         assert sorted(group for group, _, _ in b.messages(BULK)) == list(range(60))
 
 
+async def test_an_idle_lane_answers_a_ping() -> None:
+    """A proxy that gets no answer closes the connection."""
+    a, b = Recorder(), Recorder()
+    async with serve(hello(1), a) as one, serve(hello(2), b) as two, trio.open_nursery() as nursery:
+        tap = Tap(two.address, nursery)
+        await tap.start()
+        await open_lane(one, a, tap.address, BULK)
+        assert one.send(tap.address, BULK, [beat(1)])
+        await b.until(lambda r: r.count(BULK) == 1)
+        (lane,) = [stream for stream, sent in tap.sent.items() if lane_of(bytes(sent))]
+        await trio.testing.wait_all_tasks_blocked(0.02)
+        await lane.send_all(http2.ping(7))
+        answer = http2.frame(http2.PING, http2.ACK, 0, (7).to_bytes(8, "big"))
+        await b.until(lambda _: answer in tap.sent[lane])
+        nursery.cancel_scope.cancel()
+
+
 class Turns(trio.abc.Instrument):
     """Counts how often the event loop went round."""
 
