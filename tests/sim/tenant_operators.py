@@ -28,6 +28,8 @@ class TenantOperators:
         self._random = fleet.world.random("operators")
         self.commands = []
         """What the directory has accepted, in order."""
+        self.listed = set()
+        """The numbers of the hosts that it has after that."""
         self.removed = set()
         """The ids of the hosts that an operator has begun to remove."""
         self._settings = 0
@@ -158,7 +160,8 @@ class TenantOperators:
             if len(node.hosts) > 3 and self._random.random() < 0.7:
                 self.removed.update(each.id for each in node.hosts.values() if each.number == number)
                 await node.remove_host(number)
-                self._check_told(0, "forget", number)
+                if number in self.listed:  # a new host at its address may have removed it, too
+                    raise Violation(f"remove_host returns, and the directory still has host {number}")
                 self._fleet.members.outcomes["host removed"] += 1
                 return
         since = len(self.commands)

@@ -103,6 +103,7 @@ class TenantFleet(Fleet):
 
     def _accepted(self, table, command, result, gone):
         self.operators.commands.append(command)
+        self.operators.listed = {*table.hosts}
         # A forced drop goes by the table. A half that it did not list yet follows once it is reported.
         for half, key in self.model.split_at.items():
             is_freed = (key, self.model.split_from[half]) in self.unsealed
