@@ -52,7 +52,7 @@ class WaitingFiles:
         weight = sum(max(each.file_bytes, FILE_BYTES_MIN) for each in files)
         is_wave = new.received and weight <= UNSYNCED_BYTES
         kinds = Counter(each.file_bytes <= SMALL_BYTES for each in files if not is_wave)
-        size = sum(each.file_bytes for each in files)
+        size = sum(each.file_bytes for each in files if each.group == new.group or not self._is_going(each))
         host.cluster.judged["file waits"] += 1
         is_room_known = host.plan.free_bytes and (new.received or host.tells_sizes)
         if max(kinds[False], kinds[True] / SMALL_TIMES) > most + DELETED_LATE or (
@@ -62,6 +62,12 @@ class WaitingFiles:
                 f"{host.name}: {len(files)} files of {size} bytes wait, on a disk with "
                 f"{host.plan.free_bytes or 'unlimited'} bytes for them: {[each.path for each in files]}"
             )
+
+    def _is_going(self, file):
+        """Whether the log stands on a newer file, so that a worker is about to delete this one."""
+        group = self._host.scheduler.groups.get(file.group)
+        newer = group and group.snapshot_file
+        return bool(newer) and file.snapshot.index < newer.snapshot.index <= group.log.snapshot_point.index
 
     def left_over(self):
         """The paths of files that nobody needs, once no transfer is under way."""
