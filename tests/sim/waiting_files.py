@@ -64,9 +64,9 @@ class WaitingFiles:
             )
 
     def _is_going(self, file):
-        """Whether the log stands on a newer file, so that a worker is about to delete this one."""
+        """Whether it was written here, and a worker is to delete it as the log stands on a newer one."""
         group = self._host.scheduler.groups.get(file.group)
-        newer = group and group.snapshot_file
+        newer = not file.received and group and group.snapshot_file
         return bool(newer) and file.snapshot.index < newer.snapshot.index <= group.log.snapshot_point.index
 
     def left_over(self):
