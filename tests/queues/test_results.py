@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from collections import deque
 from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from multiraft import open_host
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.members import Change, Step, Verb
 from multiraft.engine.groups.proposals import ProposalTable, QueuedChange, Waiter
 from multiraft.engine.queues.results import COMPANY_TICKS, PAUSE_PASSES, PIECE_WAITERS, Results
+from multiraft.engine.scheduler import apply
 from multiraft.errors import HostClosed
 from multiraft.messages import Run
 from multiraft.types import Role, Term
-from tests.host.helpers import config
+from tests.host.helpers import config, until
 from tests.scheduler.work_cluster import PAYLOAD, Answers, Tally, WorkCluster
 
 BUSY, QUIET, THIRD = 1, 2, 3
@@ -293,29 +296,41 @@ def test_a_host_that_closes_waits_for_the_last_piece(beside: Load) -> None:
 async def test_tasks_that_propose_again_fill_whole_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With trio's own order of turns: who was woken last must be in the run, too."""
+    """With trio's own order of turns: who was woken last must be in the run, too.
+
+    Admission, the sizing of `apply` and the end of company go by time and may cut a run, so they are off.
+    """
     runs: list[int] = []
     proposed = ProposalTable.proposed
 
     def listening(table: ProposalTable, run: Run, term: Term, waiters: list[Waiter], *rest) -> None:
-        runs.append(run.count)
+        if table is scheduler.groups[BUSY].proposals:
+            runs.append(run.count)
         proposed(table, run, term, waiters, *rest)
-
-    monkeypatch.setattr(ProposalTable, "proposed", listening)
 
     async def keep_proposing(group: Group) -> None:
         while True:
             await group.propose(PAYLOAD)
 
     async with open_host(config(tmp_path), lambda _: Tally()) as host, trio.open_nursery() as nursery:
-        busy, quiet = await host.create_group(1), await host.create_group(2)
+        busy, quiet = await host.create_group(BUSY), await host.create_group(QUIET)
         await busy.wait_leader()
         await quiet.wait_leader()
-        nursery.start_soon(keep_proposing, quiet)
+        scheduler = host._scheduler
+        scheduler.admission.open()
+        scheduler.groups[BUSY].piece_entries = MANY
+        monkeypatch.setattr(apply, "size_next_piece", lambda *_: None)
+        monkeypatch.setattr(Results, "has_company", lambda *_: True)
+        monkeypatch.setattr(ProposalTable, "proposed", listening)
+        # So that the first run is whole, too: a pass may come between the tasks' first turns.
+        table = scheduler.groups[BUSY].proposals
+        table.outcomes = deque()
         for _ in range(MANY):
             nursery.start_soon(keep_proposing, busy)
-        while len(runs) < 2000 and sum(count > 1 for count in runs) < 40:  # noqa: ASYNC110
-            await trio.sleep(0.01)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.start_soon(keep_proposing, quiet)
+        table.outcomes = None
+        scheduler.mark_dirty(scheduler.groups[BUSY])
+        await until(lambda: len(runs) >= 40)
         nursery.cancel_scope.cancel()
-    large = [count for count in runs if count > 1]
-    assert sum(count == MANY for count in large) > 0.7 * len(large), large
+    assert {*runs[:40]} == {MANY}, runs
