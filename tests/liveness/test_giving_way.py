@@ -10,6 +10,7 @@ import pytest
 from multiraft.engine.liveness import elections
 from multiraft.engine.liveness.leader_balance import first_voter, next_leader
 from multiraft.engine.liveness.line import OTHERS_SHARE, Line
+from multiraft.engine.raft.core import RaftRole
 from tests.scheduler.bench_host import Answer
 from tests.scheduler.many import Hosts
 
@@ -157,6 +158,54 @@ def test_members_give_way_for_as_long_as_the_other_host_holds_elections(refuses,
     # Without a refused connection, the first few stand before they know that they are many.
     out_of_turn = sum(next_leader(group, 3) != group.member_id for group in won)
     assert out_of_turn <= (0 if refuses else 2 * elections.CROWD)
+
+
+def standing_at_once(ids, behind=None):
+    """C leads these groups and falls silent. The timers of both other members run out at the same tick."""
+    hosts = Hosts()
+    hosts.create(ids)
+    hosts.until_led(len(ids), 5)
+    assert [group.id for group in hosts.schedulers[C].leading] == ids
+    hosts.turn(0.1)
+    if behind is not None:
+        hosts._network.fate = lambda passage: () if passage.target.endswith(f":{behind + 1}") else (0.0,)
+        write(hosts, C, ids)
+        hosts.turn()
+    hosts._network.fate = lambda passage: () if "127.0.0.1:3" in (passage.source, passage.target) else (0.04,)
+    for place in (A, B):
+        for group in hosts.schedulers[place].groups.values():
+            group.raft.election_timeout = 15
+    return hosts
+
+
+def pre_candidates(hosts):
+    roles = [[group.raft.role for group in each.groups.values()] for each in hosts.schedulers[:C]]
+    return [each.count(RaftRole.PRE_CANDIDATE) for each in roles]
+
+
+@pytest.mark.parametrize(("behind", "leaders"), [(None, [2, 2]), (A, [0, 4]), (B, [4, 0])])
+def test_members_that_stand_at_the_same_time_split_no_vote(behind, leaders):
+    ids = [2, 5, 8, 11]
+    hosts = standing_at_once(ids, behind)
+    seconds_until(hosts, lambda: pre_candidates(hosts) == [4, 4], most=2)
+    seconds_until(hosts, lambda: pre_candidates(hosts) != [4, 4], most=0.1)
+    assert pre_candidates(hosts) == leaders
+    seconds_until(hosts, lambda: sum(hosts.leaders()[:C]) == len(ids), most=0.3)
+    assert hosts.leaders()[:C] == leaders
+    assert {group.raft.term for each in hosts.schedulers[:C] for group in each.leading} == {3}
+
+
+@pytest.mark.parametrize("deaf", [A, B])
+def test_a_candidate_does_not_stop_for_one_that_gets_no_answers(deaf):
+    ids = [2, 5]
+    hosts = standing_at_once(ids)
+    address = f"127.0.0.1:{deaf + 1}"
+    hosts._network.fate = lambda passage: (
+        () if passage.target == address or passage.source == "127.0.0.1:3" else (0.04,)
+    )
+    for _ in range(85):
+        hosts.turn(0.02)
+    assert pre_candidates(hosts) == [2, 2]
 
 
 def test_a_host_that_starts_long_before_the_others_leaves_them_their_groups():

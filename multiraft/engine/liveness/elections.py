@@ -148,6 +148,9 @@ class Elections:
         if raft.log.up_to_date(request.index, request.log_term):
             if wait is not None:
                 self._giving_way.answered(group)
+            elif _withdraws(group, request):
+                raft.become_follower(raft.term, NO_MEMBER)
+                self._steps.moved(group)
             return
         is_led = group.attached_to is not None or raft.role is RaftRole.LEADER
         if is_led or group in self._needed or group in self._standing or group in self._new:
@@ -403,6 +406,22 @@ def _ticks_after_refusal(group: Group, candidate: MemberId) -> int:
     may yet elect it, so they stand one after the other."""
     others = {*group.raft.tracker.config.voters} - {candidate, group.member_id}
     return SOON_TICKS * (1 + turn_among_heard(group, candidate)) if any(map(group.hears, others)) else 0
+
+
+def _withdraws(group: Group, request: Message) -> bool:
+    """Whether a pre-candidate stops for another one, whose log is at least as complete as its own.
+
+    If their requests have crossed, each would grant the other's pre-vote, and then vote for itself. Exactly
+    one of the two stops: the one that lacks entries, or else by an order that differs from group to group.
+    """
+    raft = group.raft
+    if raft.role is not RaftRole.PRE_CANDIDATE or request.type is not MessageType.PRE_VOTE:
+        return False
+    if request.term <= raft.term or not group.hears(request.sender):
+        return False  # it was refused, or may never get the answer
+    if (request.log_term, request.index) != (raft.log.last_term, raft.log.last_index):
+        return True
+    return (request.sender < group.member_id) == (group.id % 2 == 0)
 
 
 def _is_led(group: Group | None, peer: Peer) -> bool:
