@@ -86,7 +86,7 @@ class CallHost(SimHost, NodeProcess):
         cluster, way = self.cluster, self._random.randrange(4)
         ids = range(1, cluster.plan.groups + 1)
         lists = {id_: [*cluster.membership(id_).members.values()] for id_ in ids if id_ not in host.groups}
-        refused = (GroupExists, GroupMerged, MemberRemoved, MembershipRejected, HostClosed)
+        refused = (GroupExists, GroupMerged, MembershipRejected, HostClosed)
         if way == 0:
             with suppress(*refused):
                 await host.create_groups(lists)
@@ -95,8 +95,11 @@ class CallHost(SimHost, NodeProcess):
                 if way == 1:
                     with trio.move_on_after(1.0):
                         await host.found_groups([id_], members)
-                if id_ not in host.groups:
-                    await (host.create_group if way == 2 else host.start_group)(id_, members)
+                if id_ not in host.groups and way == 2:
+                    await host.create_group(id_, members)
+                elif id_ not in host.groups:
+                    with suppress(MemberRemoved):
+                        await host.start_group(id_, members)
 
 
 class CallInvariants(Invariants):
