@@ -11,6 +11,7 @@ from multiraft.engine.liveness import elections
 from multiraft.engine.liveness.leader_balance import first_voter, next_leader
 from multiraft.engine.liveness.line import OTHERS_SHARE, Line
 from multiraft.engine.raft.core import RaftRole
+from multiraft.errors import OutcomeUnknown
 from tests.scheduler.bench_host import Answer
 from tests.scheduler.many import Hosts
 
@@ -206,6 +207,21 @@ def test_a_candidate_does_not_stop_for_one_that_gets_no_answers(deaf):
     for _ in range(85):
         hosts.turn(0.02)
     assert pre_candidates(hosts) == [2, 2]
+
+
+@pytest.mark.parametrize("voters", [4, 5])
+def test_calls_end_while_two_members_without_a_majority_keep_standing(voters):
+    hosts, ids = Hosts(count=voters), range(1, 11)
+    hosts.create(ids)
+    hosts.until_led(len(ids), 5)
+    left = {"127.0.0.1:1", "127.0.0.1:2"}
+    hosts._network.fate = lambda passage: (0.001,) if {passage.source, passage.target} == left else ()
+    answers = write(hosts, A, ids) + write(hosts, B, ids)
+    seconds_until(hosts, lambda: all(each.told for each in answers), most=20)
+    assert {type(each.error) for each in answers} == {OutcomeUnknown}
+    for _ in range(100):
+        hosts.turn(0.1)
+        assert all(group.cut_off for each in hosts.schedulers[:C] for group in each.groups.values())
 
 
 def test_a_host_that_starts_long_before_the_others_leaves_them_their_groups():

@@ -103,7 +103,7 @@ class _Door(Receiver):
 
 
 class Hosts:
-    """Three of them, at 127.0.0.1:1 to :3.
+    """Three of them unless `count` says otherwise, at 127.0.0.1:1 and the next ports.
 
     Attributes:
         clock_s: What all hosts' clocks show.
@@ -112,7 +112,7 @@ class Hosts:
 
     max_pass_s = 0.005
 
-    def __init__(self, *, connect_s: float = 0.0) -> None:
+    def __init__(self, *, connect_s: float = 0.0, count: int = 3) -> None:
         """`connect_s`: from the first dial until a lane is open."""
         self.clock_s = 0.0
         self._epoch = 0
@@ -120,11 +120,11 @@ class Hosts:
         self._pump = Pump()
         self._network = MemoryNetwork(self._pump.schedule, connect_s=connect_s)
         self._machine = Nothing()
-        self._files = [MemoryFiles() for _ in range(3)]
+        self._files = [MemoryFiles() for _ in range(count)]
         self._executors: list[Later] = []
         self.registries: dict[Scheduler, Registry] = {}
         self.schedulers: list[Scheduler] = []
-        self._doors = [_Door() for _ in range(3)]
+        self._doors = [_Door() for _ in range(count)]
         self._open()
 
     def now(self) -> float:
@@ -227,7 +227,7 @@ class Hosts:
 
     def create(self, group_ids: Iterable[GroupId], host: int | None = None) -> None:
         """Make groups with a member everywhere, on host number `host` alone; default: on all."""
-        members = [Member(number, f"127.0.0.1:{number}") for number in (1, 2, 3)]
+        members = [Member(number, f"127.0.0.1:{number}") for number in range(1, len(self._doors) + 1)]
         ids = list(group_ids)
         for number, scheduler in enumerate(self.schedulers, 1):
             if host in (None, number):
