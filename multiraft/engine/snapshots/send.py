@@ -234,8 +234,10 @@ class SnapshotSender:
         shares_file = group in others and group.snapshot_file is None
         if not others or shares_file or not (free or self._host.disk_full):
             return True
-        sizes = map(self._snapshots.sizes.of, [group, *others])
-        return not overtakes and sum(UNKNOWN_BYTES if each is None else each for each in sizes) <= free // 2
+        sizes = {each: self._snapshots.sizes.of(each) for each in (group, *others)}
+        if overtakes or any(sizes[each] is None and self._snapshots.sizes.is_awaited(each) for each in sizes):
+            return False
+        return sum(UNKNOWN_BYTES if each is None else each for each in sizes.values()) <= free // 2
 
     def _prepare(self, transfer: _Transfer) -> None:
         group, now, snapshots = transfer.group, self._host.ticks, self._snapshots

@@ -44,6 +44,8 @@ class StateSizes:
         self._access = access
         self._known: dict[Group, _Size] = {}
         self._measured = 0
+        self._awaited: dict[Group, int] = {}
+        """Groups whose first measurement has not ended, and the tick at which it was wanted."""
 
     def of(self, group: Group) -> int | None:
         """In bytes. None: not known, or not yet."""
@@ -51,11 +53,18 @@ class StateSizes:
             file = group.snapshot_file
             return (group.log.state_bytes or None) if file is None else file.file_bytes
         known = self._known.get(group)
+        if known is None:
+            self._awaited.setdefault(group, self._host.ticks)
         fresh_since = self._host.ticks - FRESH_TIMEOUTS * self._host.config.election_ticks
         if known is None or (known.applied != group.applied and known.tick < fresh_since):
             self._ask(group, None if known is None else known.bytes)
             known = self._known.get(group)
         return None if known is None else known.bytes
+
+    def is_awaited(self, group: Group) -> bool:
+        """Whether `of` will probably know soon. Only for an election timeout, as a machine may hang."""
+        since = self._awaited.get(group)
+        return since is not None and self._host.ticks < since + self._host.config.election_ticks
 
     def note(self, group: Group, size: int | None) -> None:
         if group.failed is None and group.machine.snapshot_on_demand:
@@ -63,6 +72,7 @@ class StateSizes:
 
     def forget(self, group: Group) -> None:
         self._known.pop(group, None)
+        self._awaited.pop(group, None)
 
     def _ask(self, group: Group, until_then: int | None) -> None:
         """The hooks run where queries do, and like those not during a restore, split or merge."""
@@ -88,9 +98,12 @@ class StateSizes:
                 self._access.run_apart(group.id, machine, job, partial(self._told, group))
             else:
                 self._told(group, job(), None)
+        else:
+            self._awaited.pop(group, None)
 
     def _told(self, group: Group, size: object, _: BaseException | None) -> None:
         self._measured -= 1
+        self._awaited.pop(group, None)
         if isinstance(size, int) and 0 <= size < 1 << 63:
             self.note(group, size)
 
