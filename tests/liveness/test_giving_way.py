@@ -224,6 +224,15 @@ def test_calls_end_while_two_members_without_a_majority_keep_standing(voters):
         assert all(group.cut_off for each in hosts.schedulers[:C] for group in each.groups.values())
 
 
+def test_a_slow_election_that_proceeds_does_not_count_as_time_without_a_leader():
+    hosts = standing_at_once([2, 5])
+    hosts._network.fate = lambda passage: () if "127.0.0.1:3" in (passage.source, passage.target) else (0.45,)
+    groups = [group for each in hosts.schedulers[:C] for group in each.groups.values()]
+    seconds_until(hosts, lambda: any(group.raft.role is RaftRole.CANDIDATE for group in groups))
+    since = [group.no_leader_since for group in groups if group.raft.role is RaftRole.CANDIDATE]
+    assert since == [hosts.clock_s] * 2
+
+
 def test_a_host_that_starts_long_before_the_others_leaves_them_their_groups():
     hosts = at_rest()
     hosts.restart()

@@ -15,7 +15,7 @@ cdef class Elections:
     cdef public Inbox _inbox
     cdef public Sender _sender
     cdef public Steps _steps
-    cdef public dict _standing, _strays
+    cdef public dict _standing, _strays, _withdrawn
     cdef public object _election_ticks, _new, _line, _giving_way
     cdef public set _waiting, _needed
 

@@ -40,7 +40,7 @@ from multiraft.engine.raft.core import RaftRole
 from multiraft.engine.raft.election import Campaign, start_campaign
 from multiraft.interfaces import Random
 from multiraft.messages import NO_MEMBER, Envelope, Hello, HostMessage, Lane, Message, MessageType
-from multiraft.types import GroupId, MemberId
+from multiraft.types import GroupId, MemberId, Term
 
 PLACES: Final = 200
 """Groups of one host that stand at once. An election costs the hosts about a millisecond in all,
@@ -99,6 +99,8 @@ class Elections:
         """Groups that join the line later. None of them is in `_waiting`."""
         self._needed: set[Group] = set()
         """Groups that have refused a candidate for its log, and have neither stood nor got a leader since."""
+        self._withdrawn: dict[Group, Term] = {}
+        """Groups whose member here has withdrawn since it last had a leader, and in which term."""
         self._strays: dict[GroupId, tuple[Hello, Envelope]] = {}
 
     @property
@@ -149,6 +151,7 @@ class Elections:
             if wait is not None:
                 self._giving_way.answered(group)
             elif _withdraws(group, request):
+                self._withdrawn[group] = raft.term
                 raft.become_follower(raft.term, NO_MEMBER)
                 self._steps.moved(group)
             return
@@ -165,6 +168,11 @@ class Elections:
                 self._giving_way.end(group)
                 self._end_wait(group)
                 self.admit()
+
+    def has_withdrawn(self, group: Group) -> bool:
+        """Whether the member here has withdrawn in its present term. Without a majority it does so again and
+        again, so its changes of role are no sign that an election proceeds."""
+        return self._withdrawn.get(group) == group.raft.term
 
     def _end_wait(self, group: Group) -> None:
         """A member gives way no longer. It joins the line now, or when its timer runs out."""
@@ -210,6 +218,7 @@ class Elections:
         """
         if group.raft.leader:
             self._needed.discard(group)
+            self._withdrawn.pop(group, None)
             if self._giving_way.waits and (group in self._giving_way.waits or group in self._standing):
                 self._giving_way.end(group)
                 self._giving_way.expect_elections()
@@ -223,6 +232,7 @@ class Elections:
     def forget(self, group: Group) -> None:
         """The group has left this host. The next tick gives its place to another."""
         self._standing.pop(group, None)
+        self._withdrawn.pop(group, None)
         self._giving_way.end(group)
         self._needed.discard(group)
         self._line.discard(group)

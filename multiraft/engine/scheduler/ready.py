@@ -165,6 +165,6 @@ class ReadyHandler:
             self._routes.resend(group)
             if group.proposals.queued or group.reads.queued:
                 self._host.mark_dirty(group)
-        elif group.no_leader_since is None:  # without a majority, its role may change again and again
+        elif group.no_leader_since is None or not self._elections.has_withdrawn(group):
             group.no_leader_since = self._host.clock.now()
         self._requests.watch(group)
