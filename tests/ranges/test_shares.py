@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 import time
 from collections.abc import Callable
 from contextlib import closing
-from cProfile import Profile
 from pathlib import Path
 
 import pytest
@@ -266,16 +267,22 @@ def test_a_large_group_divides_with_the_work_of_a_small_one(tmp_path: Path) -> N
 
     def calls(rows: int) -> int:
         with closing(open_machines(str(tmp_path / str(rows)))) as machines:
-            left, right, profile = machines(1), machines(2), Profile()
+            left, right, events = machines(1), machines(2), []
             left.key_range = KeyRange()
             apply(left, encode_multi([(b"%05d" % number, b"v") for number in range(rows)]))
-            profile.runcall(split, machines, left, right, b"%05d" % (rows // 2))
+            # cProfile would count other threads' calls too, and a collection other tests' finalizers.
+            gc.collect()
+            sys.setprofile(lambda _frame, event, _argument: events.append(event))
+            try:
+                split(machines, left, right, b"%05d" % (rows // 2))
+            finally:
+                sys.setprofile(None)
             right.sync()
             assert right.applied_index == 2
-            return sum(each.callcount for each in profile.getstats())
+            return events.count("call") + events.count("c_call")
 
     calls(2)  # what is done once in a process
-    assert calls(900) == calls(10)
+    assert calls(900) == calls(10) > 0
 
 
 def test_an_empty_group_divides(machines: RangeMachines) -> None:
