@@ -154,7 +154,7 @@ class HostCosts:
             lacks = self._may_lack(group, place, has)
             if KEPT_MARGIN * lacks > state:
                 continue
-            needed = max(lacks, self._rivals_weight(state / lacks))
+            needed = max(lacks, self._rivals_weight(state / lacks, place))
             if KEPT_MARGIN * needed <= SPARED_PART * host.plan.log_sizes[2]:
                 self.dropped_too_soon[group, place] = (
                     base,
@@ -211,20 +211,29 @@ class HostCosts:
             has -= 1
         return self._weight(group, max(has, log.base), log.last)
 
-    def _rivals_weight(self, saving):
-        """Of the lacked entries of all groups that save about as many bytes for their weight, or more."""
+    def _rivals_weight(self, saving, behind):
+        """Of the lacked entries of all groups that save about as many bytes for their weight, or more.
+
+        A leader knows at once what the host `behind` lacks, in its other groups as in the one that is judged.
+        """
         host, total = self._host, 0
         for group, log in host.journal.newest.items():
             is_guessed = self.waiting.is_durable(group) and not host.tells_sizes
             state = inf if is_guessed else host.plan.state_bytes(group) + SNAPSHOT_BYTES_MIN
-            weights = [
-                self._may_lack(group, place, has)
-                for place, has in self._others_have(group).items()
-                if self._may_keep_for(group, place, has)
-                and RIVAL_TIMES * state >= saving * self._weight(group, has, log.last)
-            ]
-            total += max(weights, default=0)
+            weights = [0]
+            for place, has in self._others_have(group).items():
+                if RIVAL_TIMES * state < saving * self._weight(group, has, log.last):
+                    continue
+                if self._may_keep_for(group, place, has):
+                    weights.append(self._may_lack(group, place, has))
+                elif place is behind and has >= log.base and self._leads(group):
+                    weights.append(self._weight(group, has, log.last))
+            total += max(weights)
         return total
+
+    def _leads(self, group_id):
+        group = self._host.scheduler.groups.get(group_id)
+        return group is not None and group.raft.role is RaftRole.LEADER
 
     def _may_keep_for(self, group, place, has):
         """Whether a member is not plainly up to date, and this host may believe that its log can serve it."""
