@@ -12,7 +12,7 @@ from multiraft.engine.groups.guard import Call
 from multiraft.engine.groups.members import predefined
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.peers.upgraded import ASK
-from multiraft.engine.snapshots import send, spare
+from multiraft.engine.snapshots import send, sizes, spare
 from multiraft.engine.snapshots.lines import Lines, Size, Urgency
 from multiraft.engine.snapshots.send import STATE
 from multiraft.errors import StorageFull
@@ -250,13 +250,17 @@ def test_a_sender_with_little_room_writes_one_file_at_a_time():
     assert hosts.sites[0].most_files == 1
 
 
-def test_a_sender_waits_for_the_sizes_that_workers_measure(monkeypatch):
+@pytest.mark.parametrize("groups", [6, 30])
+def test_a_sender_waits_for_the_sizes_that_workers_measure(groups, monkeypatch):
     monkeypatch.setattr(send, "UNKNOWN_BYTES", LARGE // 100)
-    hosts, away = left_behind(Blocking, 6, LARGE)
+    hosts, away = left_behind(Blocking, groups, LARGE)
     leader = hosts.sites[0]
     leader.host.scheduler.disk_free_bytes = 3 * LARGE
-    for group in leader.groups.values():
+    for group in reversed(leader.groups.values()):
         leader._snapshots.sizes.forget(group)
+        if groups > sizes.MEASURED_MAX:  # the log's budget has asked long ago, and only a few were measured
+            leader._snapshots.sizes.of(group)
+    hosts.tick(15)
     away.start()
     hosts.copied(away)
     assert leader.most_files <= 2, "with that of the small group"

@@ -135,7 +135,7 @@ class SnapshotSender:
                 if transfer.phase is Phase.FAILED and transfer.slot is not None:
                     self._refusals[transfer.slot] += 1
                 self._end(transfer)
-            transfer = _Transfer(group, message.to, peer, message.term)
+            transfer = _Transfer(group, message.to, peer, message.term, since=self._host.ticks)
             self._transfers.setdefault(group, {})[message.to] = transfer
             self.waiting[transfer] = None
         if transfer.slot is None and (progress := _progress(transfer)) is not None:
@@ -235,7 +235,9 @@ class SnapshotSender:
         if not others or shares_file or not (free or self._host.disk_full):
             return True
         sizes = {each: self._snapshots.sizes.of(each) for each in (group, *others)}
-        if overtakes or any(sizes[each] is None and self._snapshots.sizes.is_awaited(each) for each in sizes):
+        is_unsure = any(sizes[each] is None and self._snapshots.sizes.is_awaited(each) for each in sizes)
+        # It waits for measurements only so long, as a machine may hang.
+        if overtakes or (is_unsure and self._host.ticks < transfer.since + self._host.config.election_ticks):
             return False
         return sum(UNKNOWN_BYTES if each is None else each for each in sizes.values()) <= free // 2
 

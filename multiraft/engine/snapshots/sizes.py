@@ -43,9 +43,8 @@ class StateSizes:
         self._host = host
         self._access = access
         self._known: dict[Group, _Size] = {}
-        self._measured = 0
-        self._awaited: dict[Group, int] = {}
-        """Groups whose first measurement has not ended, and the tick at which it was wanted."""
+        self._unanswered: set[Group] = set()
+        """Groups whose measurement has not ended."""
 
     def of(self, group: Group) -> int | None:
         """In bytes. None: not known, or not yet."""
@@ -53,8 +52,6 @@ class StateSizes:
             file = group.snapshot_file
             return (group.log.state_bytes or None) if file is None else file.file_bytes
         known = self._known.get(group)
-        if known is None:
-            self._awaited.setdefault(group, self._host.ticks)
         fresh_since = self._host.ticks - FRESH_TIMEOUTS * self._host.config.election_ticks
         if known is None or (known.applied != group.applied and known.tick < fresh_since):
             self._ask(group, None if known is None else known.bytes)
@@ -62,9 +59,8 @@ class StateSizes:
         return None if known is None else known.bytes
 
     def is_awaited(self, group: Group) -> bool:
-        """Whether `of` will probably know soon. Only for an election timeout, as a machine may hang."""
-        since = self._awaited.get(group)
-        return since is not None and self._host.ticks < since + self._host.config.election_ticks
+        """Whether a durable state's measurement has yet to begin or to end."""
+        return group not in self._known or group in self._unanswered
 
     def note(self, group: Group, size: int | None) -> None:
         if group.failed is None and group.machine.snapshot_on_demand:
@@ -72,13 +68,13 @@ class StateSizes:
 
     def forget(self, group: Group) -> None:
         self._known.pop(group, None)
-        self._awaited.pop(group, None)
 
     def _ask(self, group: Group, until_then: int | None) -> None:
         """The hooks run where queries do, and like those not during a restore, split or merge."""
         host, machine = self._host, group.machine
         is_unreadable = group.restoring or self._access.apart or host.may_be_emptied(group)
-        if is_unreadable or group.failed is not None or self._measured >= MEASURED_MAX:
+        must_wait = group in self._unanswered or len(self._unanswered) >= MEASURED_MAX
+        if is_unreadable or must_wait or group.failed is not None:
             return
         self.note(group, until_then)
         # Our own machines have this instead of `estimate_size`, with which a cluster would split them by it.
@@ -87,23 +83,20 @@ class StateSizes:
         if measure is not None:
             if (read := _attempt(measure)) is not None:
                 assert callable(read)
-                self._measured += 1
+                self._unanswered.add(group)
                 self._access.read_state(group, partial(_attempt, read), partial(self._told, group), lazy=True)
         elif type(inner(machine)).estimate_size is not StateMachine.estimate_size:
             job = partial(
                 _attempt, partial(host.guard.call, group.id, "estimate_size", machine.estimate_size)
             )
-            self._measured += 1
+            self._unanswered.add(group)
             if machine.blocking:
                 self._access.run_apart(group.id, machine, job, partial(self._told, group))
             else:
                 self._told(group, job(), None)
-        else:
-            self._awaited.pop(group, None)
 
     def _told(self, group: Group, size: object, _: BaseException | None) -> None:
-        self._measured -= 1
-        self._awaited.pop(group, None)
+        self._unanswered.discard(group)
         if isinstance(size, int) and 0 <= size < 1 << 63:
             self.note(group, size)
 
