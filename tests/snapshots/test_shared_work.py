@@ -87,6 +87,26 @@ def test_larger_states_have_one_file_each_also_after_restarts(lazy):
         assert counts(host) == [100 * turn] * GROUPS
 
 
+@pytest.mark.parametrize("size", [0, MEDIUM])
+def test_the_budgets_file_beside_a_programs_goes_with_the_next_one_after_a_restart(size):
+    machine = padded(MEDIUM)
+    host, group = written(machine)
+    write(host, 12, size=100_000)
+    shrink(host, group)
+    host.settle()
+    host.scheduler.want_snapshot(group, asked := Answer())
+    host.settle()
+    twins = files_of(host, 1)
+    assert [each.snapshot.index for each in twins] == [group.applied] * 2
+    host = restarted(host, machine)
+    group = host.scheduler.groups[1]
+    group.machine.padding = size
+    write(host, 12, size=100_000)
+    shrink(host, group)
+    host.settle()
+    assert [each for each in files_of(host, 1) if each in twins] == [asked.value]
+
+
 @pytest.mark.parametrize("lazy", [False, True])
 def test_a_state_moves_between_the_log_and_files_as_its_size_changes(lazy):
     machine = padded(0, lazy)

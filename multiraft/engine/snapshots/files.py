@@ -83,6 +83,8 @@ class KeptFiles:
             return
         if replaced is not None and group.snapshot_file is replaced:
             group.snapshot_file = None  # the log has the state
+        # A start prefers a program's file to a temporary one at the same index, and keeps both.
+        has_older |= replaced is not None and not is_temporary(replaced)
         if has_older or self._host.disk_full or group.machine.snapshot_on_demand or group in self._early:
             self.compacted(group)
         elif replaced is not None:
