@@ -353,6 +353,17 @@ def test_machines_in_long_calls_hold_up_no_other(side):
     assert_no_files(hosts)
 
 
+@pytest.mark.parametrize("groups", [16, 100])
+def test_a_machine_that_is_too_busy_to_be_measured_delays_no_other_transfer(groups):
+    hosts, away = left_behind(Blocking, groups, 5000, machine_threads=16)
+    hosts.sites[0].host.scheduler.disk_free_bytes = 1 << 40
+    with stuck(hosts.sites[0], [1]):
+        hosts.tick(100)
+        away.start()
+        hosts.until(lambda: {*away.restored} >= {*range(2, groups + 1)}, ticks=2)
+    hosts.copied(away)
+
+
 def test_machines_in_long_calls_keep_to_the_senders_room():
     hosts, away = left_behind(Blocking, 8, LARGE, machine_threads=16)
     leader = hosts.sites[0]

@@ -235,11 +235,17 @@ class SnapshotSender:
         if not others or shares_file or not (free or self._host.disk_full):
             return True
         sizes = {each: self._snapshots.sizes.of(each) for each in (group, *others)}
-        is_unsure = any(sizes[each] is None and self._snapshots.sizes.is_awaited(each) for each in sizes)
+        if overtakes:
+            return False
+        is_unsure = any(sizes[each] is None and self._is_being_measured(each) for each in sizes)
         # It waits for measurements only so long, as a machine may hang.
-        if overtakes or (is_unsure and self._host.ticks < transfer.since + self._host.config.election_ticks):
+        if is_unsure and self._host.ticks < transfer.since + self._host.config.election_ticks:
+            self._may_start = True  # look again in the pass that the measurement's end causes
             return False
         return sum(UNKNOWN_BYTES if each is None else each for each in sizes.values()) <= free // 2
+
+    def _is_being_measured(self, group: Group) -> bool:
+        return self._snapshots.sizes.is_awaited(group) and not self._snapshots.is_stuck(group)
 
     def _prepare(self, transfer: _Transfer) -> None:
         group, now, snapshots = transfer.group, self._host.ticks, self._snapshots
