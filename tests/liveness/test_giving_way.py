@@ -224,6 +224,20 @@ def test_calls_end_while_two_members_without_a_majority_keep_standing(voters):
         assert all(group.cut_off for each in hosts.schedulers[:C] for group in each.groups.values())
 
 
+def test_the_only_member_that_can_win_does_not_keep_withdrawing(monkeypatch):
+    """Of five voters two are down, and two cannot reach each other."""
+    monkeypatch.undo()  # all places
+    hosts = Hosts(count=5)
+    hosts.create(range(1, 401))
+    hosts.until_led(400, 20)
+    lost = [hosts.schedulers[B].groups[group.id] for group in hosts.schedulers[A].leading]
+    hosts.stop(A)
+    hosts.stop(4)
+    apart = {"127.0.0.1:3", "127.0.0.1:4"}
+    hosts._network.fate = lambda passage: () if {passage.source, passage.target} == apart else (0.4,)
+    seconds_until(hosts, lambda: all(group.raft.role is RaftRole.LEADER for group in lost), most=12)
+
+
 def test_a_slow_election_that_proceeds_does_not_count_as_time_without_a_leader():
     hosts = standing_at_once([2, 5])
     hosts._network.fate = lambda passage: () if "127.0.0.1:3" in (passage.source, passage.target) else (0.45,)

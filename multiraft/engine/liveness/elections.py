@@ -150,7 +150,7 @@ class Elections:
         if raft.log.up_to_date(request.index, request.log_term):
             if wait is not None:
                 self._giving_way.answered(group)
-            elif _withdraws(group, request):
+            elif not self.has_withdrawn(group) and _withdraws(group, request):
                 self._withdrawn[group] = raft.term
                 raft.become_follower(raft.term, NO_MEMBER)
                 self._steps.moved(group)
@@ -170,8 +170,8 @@ class Elections:
                 self.admit()
 
     def has_withdrawn(self, group: Group) -> bool:
-        """Whether the member here has withdrawn in its present term. Without a majority it does so again and
-        again, so its changes of role are no sign that an election proceeds."""
+        """Whether the member here has withdrawn in its present term. It does so once, as the other may be
+        unable to win. Neither that nor standing again is a sign that an election proceeds."""
         return self._withdrawn.get(group) == group.raft.term
 
     def _end_wait(self, group: Group) -> None:
