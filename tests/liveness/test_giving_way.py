@@ -238,6 +238,20 @@ def test_the_only_member_that_can_win_does_not_keep_withdrawing(monkeypatch):
     seconds_until(hosts, lambda: all(group.raft.role is RaftRole.LEADER for group in lost), most=12)
 
 
+def test_members_that_stood_through_an_outage_split_no_vote_when_a_third_returns():
+    hosts, ids = Hosts(count=5), range(1, 7)
+    hosts.create(ids)
+    hosts.until_led(len(ids), 5)
+    hosts.delay(0.01)
+    for place in (C, 3, 4):
+        hosts.stop(place)
+    for _ in range(300):
+        hosts.turn(0.05)
+    hosts.start(C)
+    seconds_until(hosts, lambda: sum(hosts.leaders()[: C + 1]) == len(ids), most=3)
+    assert {group.raft.term for each in running(hosts) for group in each.leading} == {3}
+
+
 def test_a_slow_election_that_proceeds_does_not_count_as_time_without_a_leader():
     hosts = standing_at_once([2, 5])
     hosts._network.fate = lambda passage: () if "127.0.0.1:3" in (passage.source, passage.target) else (0.45,)

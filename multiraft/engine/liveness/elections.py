@@ -38,6 +38,7 @@ from multiraft.engine.peers.sender import Sender
 from multiraft.engine.queues.inbox import Inbox
 from multiraft.engine.raft.core import RaftRole
 from multiraft.engine.raft.election import Campaign, start_campaign
+from multiraft.engine.raft.quorum import VoteResult, joint_vote
 from multiraft.interfaces import Random
 from multiraft.messages import NO_MEMBER, Envelope, Hello, HostMessage, Lane, Message, MessageType
 from multiraft.types import GroupId, MemberId, Term
@@ -150,7 +151,7 @@ class Elections:
         if raft.log.up_to_date(request.index, request.log_term):
             if wait is not None:
                 self._giving_way.answered(group)
-            elif not self.has_withdrawn(group) and _withdraws(group, request):
+            elif _withdraws(group, request, again=self.has_withdrawn(group)):
                 self._withdrawn[group] = raft.term
                 raft.become_follower(raft.term, NO_MEMBER)
                 self._steps.moved(group)
@@ -170,8 +171,8 @@ class Elections:
                 self.admit()
 
     def has_withdrawn(self, group: Group) -> bool:
-        """Whether the member here has withdrawn in its present term. It does so once, as the other may be
-        unable to win. Neither that nor standing again is a sign that an election proceeds."""
+        """Whether the member here has withdrawn in its present term. Without a majority it does so again and
+        again, so its changes of role are no sign that an election proceeds."""
         return self._withdrawn.get(group) == group.raft.term
 
     def _end_wait(self, group: Group) -> None:
@@ -418,17 +419,23 @@ def _ticks_after_refusal(group: Group, candidate: MemberId) -> int:
     return SOON_TICKS * (1 + turn_among_heard(group, candidate)) if any(map(group.hears, others)) else 0
 
 
-def _withdraws(group: Group, request: Message) -> bool:
+def _withdraws(group: Group, request: Message, *, again: bool) -> bool:
     """Whether a pre-candidate stops for another one, whose log is at least as complete as its own.
 
     If their requests have crossed, each would grant the other's pre-vote, and then vote for itself. Exactly
     one of the two stops: the one that lacks entries, or else by an order that differs from group to group.
+
+    `again`: it has stopped before in this term. Perhaps the other cannot win, so it goes on if it might.
     """
     raft = group.raft
     if raft.role is not RaftRole.PRE_CANDIDATE or request.type is not MessageType.PRE_VOTE:
         return False
     if request.term <= raft.term or not group.hears(request.sender):
         return False  # it was refused, or may never get the answer
+    config = raft.tracker.config
+    heard = {member: group.hears(member) for member in config.voters}
+    if again and joint_vote(config.incoming, config.outgoing, heard) is VoteResult.WON:
+        return False
     if (request.log_term, request.index) != (raft.log.last_term, raft.log.last_index):
         return True
     return (request.sender < group.member_id) == (group.id % 2 == 0)
