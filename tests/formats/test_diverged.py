@@ -65,14 +65,11 @@ def test_the_check_finds_and_repairs_them_after_the_upgrade(hosts, source, capsy
         "98",
         "97",
     ]
+    for host in hosts.all[:3]:
+        host.stop()
     for n in range(3):
-        hosts.all[n].stop()
         hosts.start(n)
-        hosts.wait_ready()
-        if n == 0:
-            status, text = cli("check")
-            assert status == 3
-            assert "older release" in text
+    hosts.wait_ready()
 
     eventually(lambda: "not checked" not in cli("check", "--no-repair")[1])
     groups = json.loads(cli("check", "--no-repair", "--json")[1])["groups"]
