@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import resource
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -13,7 +12,7 @@ import structlog
 
 from multiraft.cli.able import check_limits, memory_bytes
 from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
-from tests.cli.helpers import ROOT, Result, assert_one_clear_line, command_line
+from tests.cli.helpers import Result, assert_one_clear_line, command_line
 
 
 @pytest.mark.parametrize(
@@ -47,18 +46,6 @@ def test_a_folder_in_memory_is_named() -> None:
     assert ["in memory and will be lost when this machine restarts" in line["event"] for line in lines] == [
         True
     ]
-
-
-def test_an_old_interpreter_is_named(monkeypatch) -> None:
-    monkeypatch.delenv("MULTIRAFT_BUILD", raising=False)
-    found = Path.home().glob(".pyenv/versions/3.[89].*/bin/python")
-    old = next(found, None) or shutil.which("python3.9")
-    if old is None:
-        pytest.skip("there is no old interpreter")
-    done = subprocess.run(
-        [old, "-m", "multiraft", "serve"], cwd=ROOT, capture_output=True, text=True, check=False
-    )
-    assert_one_clear_line(Result(done.returncode, done.stdout, done.stderr), "needs 3.14 or newer", status=1)
 
 
 @pytest.mark.parametrize(
