@@ -1,4 +1,4 @@
-"""A backup that saves nothing fails, unless it is a script's first visit to a further host."""
+"""A backup into a complete one fails."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from multiraft import ConfigError, Member
-from multiraft.cli.backup_sources import Source, Sources, add_source, read_sources
+from multiraft.cli.backup_sources import Sources, add_source, read_sources
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import open_database
@@ -23,7 +23,7 @@ every_kind = pytest.mark.parametrize("kind", ["database", "peers", "machines", "
 async def hosts_of(kind, path, names="ab"):
     """Yields the arguments of `multiraft backup` for each host."""
     async with AsyncExitStack() as stack:
-        hosts, databases, enter = [], [], stack.enter_async_context
+        hosts, enter = [], stack.enter_async_context
         if kind == "plain":
             await create_on(hosts := await enter(plain_hosts(path, names)), 5)
         elif kind == "peers":
@@ -33,9 +33,7 @@ async def hosts_of(kind, path, names="ab"):
                     open_kv(config(path / str(each.id), listen=each.address), members=members, groups=2)
                 )
                 hosts.append(served.host)
-                databases.append(served.db)
             await until(lambda: all(len(host.groups) >= 2 for host in hosts))
-            await until(lambda: all(each.upgraded for each in databases))
         else:
             for name in names:
                 settings = ClusterConfig(host=host_config(path / name), join=[each.address for each in hosts])
@@ -47,7 +45,7 @@ async def hosts_of(kind, path, names="ab"):
 
 
 @every_kind
-async def test_each_running_host_of_the_cluster_succeeds_once(tmp_path, kind):
+async def test_it_fails_through_every_host(tmp_path, kind):
     backup = partial(cli, "backup", folder := tmp_path / "backup")
     async with hosts_of(kind, tmp_path / "ours") as (a, b):
         assert await backup(*a) == 0
@@ -56,22 +54,14 @@ async def test_each_running_host_of_the_cluster_succeeds_once(tmp_path, kind):
         async with hosts_of(kind, tmp_path / "other") as (stranger, _):
             assert await backup(*stranger) == 1
         assert await backup("--host", *free_addresses(1)) != 0
+        assert await backup(*b) == 1
         assert contents(folder) == before
-        assert [await backup(*each) for each in (b, a, b)] == [0, 1, 1]
-        (folder / "sources.json").unlink()  # an earlier release has asked the first host
-        assert [await backup(*each) for each in (b, b)] == [0, 1]
+        (folder / "sources.json").unlink(missing_ok=True)  # as a release before 0.6 left it
+        assert [await backup(*each) for each in (a, b)] == [1, 1]
         for file in (*folder.glob("*.snap"), folder / "manifest.json", folder / "groups.json"):
             file.unlink(missing_ok=True)  # a script that deletes only the files that it knows
-        assert [await backup(*each) for each in (a, b)] == [0, 0]
+        assert [await backup(*each) for each in (a, b)] == [0, 1]
     assert await cli("verify", folder) == 0
-
-
-@every_kind
-async def test_an_only_host_fails_on_the_backup_of_an_earlier_release(tmp_path, kind):
-    async with hosts_of(kind, tmp_path, "a") as (a,):
-        assert await cli("backup", tmp_path / "backup", *a) == 0
-        (tmp_path / "backup/sources.json").unlink()
-        assert await cli("backup", tmp_path / "backup", *a) == 1
 
 
 async def test_a_new_group_does_not_hide_that_the_others_are_old(tmp_path):
@@ -83,7 +73,7 @@ async def test_a_new_group_does_not_hide_that_the_others_are_old(tmp_path):
 
 def test_format_1_of_the_sources(tmp_path):
     file, text = tmp_path / "sources.json", '{"format": 1, "hosts": {"a:1": "c/7/"}, "complete": true}'
-    add_source(tmp_path, Source("a:1", "c/7/", frozenset(), is_alone=False), complete=True)
+    add_source(tmp_path, "a:1", "c/7/", complete=True)
     assert file.read_text() == text
     assert read_sources(tmp_path) == Sources({"a:1": "c/7/"}, complete=True)
     for bad, reason in (

@@ -38,10 +38,6 @@ Progress = Callable[[int, int, int], None]
 """Called with the ranges that are done, all ranges, and the bytes received."""
 
 
-class BackupExists(ConfigError):
-    """The directory already has a complete backup."""
-
-
 async def write_backup(
     request: Request,
     folder: str | os.PathLike[str],
@@ -77,7 +73,7 @@ def _claim(folder: Path, lock: ExitStack) -> bool:
     except BlockingIOError:
         return False
     if (folder / MANIFEST).exists() or has_group_snapshots(folder):
-        raise BackupExists("folder", f"{folder} already has a backup; each one needs a new directory")
+        raise ConfigError("folder", f"{folder} already has a backup; each one needs a new directory")
     writer.discard(range_files(folder))
     return True
 
