@@ -18,7 +18,7 @@ from multiraft.cli.admin import Api, HostRefused, Seconds, asks_host, timeout_op
 from multiraft.cli.items import BATCH_KEYS, json_key, print_item, read_items
 from multiraft.cli.output import print_result, progress
 from multiraft.counts import count
-from multiraft.ranges import AccessDenied, UnknownFunction, UpgradeInProgress, check_key, display, keys
+from multiraft.ranges import AccessDenied, check_key, display, keys
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
 from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.state.rows import after
@@ -84,8 +84,6 @@ def database(api: Api, timeout_s: float) -> Iterator[sync.Database]:
     try:
         with sync.connect([api.place], token=api.token, tls=api.certificates, timeout_s=timeout_s) as db:
             yield db
-    except (UnknownFunction, UpgradeInProgress):
-        raise HostRefused("this command is not possible until every host is upgraded") from None
     except AccessDenied as error:
         raise HostRefused(f"{error}; give kv.http_token with --token-file") from None
 

@@ -23,8 +23,7 @@ from multiraft.cluster.scans import Part, Parts
 from multiraft.config import TlsConfig
 from multiraft.database_errors import Abort
 from multiraft.entries import RangeEntries
-from multiraft.errors import MembershipRejected, OutcomeUnknown
-from multiraft.records import UNKNOWN_REQUEST
+from multiraft.errors import OutcomeUnknown
 from multiraft.remote import wire
 from multiraft.remote.driver import Driver, TrioDriver
 from multiraft.remote.failures import Failed, uncertain
@@ -160,14 +159,7 @@ class ClusterClient:
     async def _tenant_names(self) -> list[str]:
         names, has_more = list[str](), True
         while has_more:
-            try:
-                page, has_more = await self._hosts().repeat(requests.ListTenants(names[-1] if names else ""))
-            except TypeError as error:
-                if UNKNOWN_REQUEST not in str(error):
-                    raise
-                raise MembershipRejected(
-                    "the host runs a version that cannot list tenants: upgrade it to 0.7 or later"
-                ) from None
+            page, has_more = await self._hosts().repeat(requests.ListTenants(names[-1] if names else ""))
             names += page
         return names
 

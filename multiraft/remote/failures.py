@@ -22,6 +22,7 @@ from multiraft.errors import (
     outcome_unknown,
 )
 from multiraft.failover import MISDIRECTED
+from multiraft.protocols import OLDEST_RELEASE, RELEASE
 from multiraft.remote import wire
 
 TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)
@@ -77,6 +78,14 @@ def broken(host: str, cause: object, *, is_unknown: bool = False) -> Failed:
 
 def foreign(host: str) -> Failed:
     return Failed(host, ClusterMismatch(f"{host} belongs to another cluster than this client connected to"))
+
+
+def too_old(host: str) -> Failed:
+    reason = (
+        f"{host} runs a release of multiraft before {OLDEST_RELEASE}, and this client runs {RELEASE}: "
+        f"upgrade the hosts to {OLDEST_RELEASE} first, or use a client of their release"
+    )
+    return Failed(host, ConfigError("version", reason))
 
 
 def is_stranger(failure: Failed | None) -> bool:

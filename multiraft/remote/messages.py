@@ -68,7 +68,7 @@ class Withdraw(Message, method="withdraw"):
     unsent: int = 0
     """Further callers that have left since the last of these, while their requests waited in the client."""
     timeout_ms: int = 0
-    """After how long the client's callers give up. Before 0.6 it is sent only with `unsent`."""
+    """After how long the client's callers give up."""
 
     def is_valid(self) -> bool:
         return 0 <= self.unsent < 1 << 32 and 0 <= self.timeout_ms < 1 << 32
@@ -88,7 +88,7 @@ class AskForHints(Message, method="hints"):
 
 
 class Hello(TypedDict, total=False):
-    """The reply to `Greet`. Hosts of earlier releases lack fields."""
+    """The reply to `Greet`. Clients of 0.7 need `current`, `withdraws` and `peeks`, which are always true."""
 
     cluster: str
     host: str

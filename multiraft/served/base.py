@@ -16,6 +16,7 @@ from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.engine.groups.admission import Ticket
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
+from multiraft.protocols import OLDEST_RELEASE, RELEASE
 from multiraft.records import Decoder
 from multiraft.remote import wire
 from multiraft.remote.messages import (
@@ -41,6 +42,10 @@ SPANS_MAX: Final = 16
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
 COMMON: Final = (Ping, Greet, Cancel, Withdraw, AskForHints, ListHosts)
+OLDER_CLIENTS: Final = (
+    f"This host runs multiraft {RELEASE}: upgrade a client that runs a release before {OLDEST_RELEASE}"
+)
+"""Clients do not tell their release. One that is too old shows by a request that no longer exists."""
 IS_NEAR: Final = ContextVar("is_near", default=False)
 """For `ListHosts`: the client runs on this machine, and is not behind a tunnel or a proxy that does."""
 CLIENT: Final = ContextVar[str | None]("client", default=None)
@@ -101,7 +106,10 @@ class BaseService(ABC):
     def decode_now(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
         """Return a request's record, and an estimate of its memory. Raises: TypeError."""
         array, size = wire.decode_request(body)
-        return (decoder or self.decoder).decode(array), size
+        try:
+            return (decoder or self.decoder).decode(array), size
+        except TypeError as error:
+            raise TypeError(f"{error}. {OLDER_CLIENTS}") from None
 
     async def decode(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
         if len(body) <= wire.INLINE_BYTES_MAX:

@@ -105,7 +105,6 @@ class Tenant:
 
         Raises:
             NoLeader: The directory group has no quorum.
-            MembershipRejected: The host that was asked runs 0.6 or earlier.
         """
         if not hasattr(cluster, "_tenant_names"):
             raise TypeError(

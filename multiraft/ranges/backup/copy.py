@@ -107,9 +107,8 @@ class _Copy:
     async def _save_label(self) -> None:
         """Without a name it would say no more than the manifest."""
         answer = await self._repeat("the host", partial(self._request, cbor2.dumps([LABEL, self._id])))
-        with suppress(BackupFailed):  # the host is of an earlier release
-            if (label := Label.decode(decode(answer), "the host's label")).application:
-                await run_in_thread(write_label, self._folder, label)
+        if (label := Label.decode(decode(answer), "the host's label")).application:
+            await run_in_thread(write_label, self._folder, label)
 
     async def _copy_all(self, pins: Sequence[Any]) -> None:
         by_host, errors = defaultdict[str, list[SavedRange]](list), list[Exception]()

@@ -5,13 +5,12 @@ From the copying side to any host:
     CUT      pause_s                                          the last round's number, and its pins
     READ     address, round, group, position, base's marks    segments, and the next position
     RENEW, RELEASE
-    LABEL                                                     the host's label; an error before 0.5
+    LABEL                                                     the host's label
 
 Between hosts, also `PIN round, pause_s, timeout_s` and `RESUME round`; READ has no address there.
 
 Snapshots use the same requests between hosts, under `SNAPSHOT_CALL`. Their PIN adds the span to pin and the
-span to pause. `MOMENT round, time, now, span` asks whether a round's pins are also the state at that time;
-hosts before 0.4 answer null.
+span to pause. `MOMENT round, time, now, span` asks whether a round's pins are also the state at that time.
 """
 
 from __future__ import annotations
