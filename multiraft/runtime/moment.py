@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 SEED_BYTES: Final = 16
 FORMAT_TIMED: Final = 3
-"""Of proposals with a `Moment`, and perhaps an idempotency key. Release 0.6 knows no later one."""
+"""Of proposals with a `Moment`, and perhaps an idempotency key. Logs of 0.6 and 0.7 have them."""
 FORMAT_REVISED: Final = 4
 """The same fields, for the revised rules of SQL: see `sqlite/rules.py`."""
 
@@ -19,8 +19,8 @@ class Moment(NamedTuple):
     """Of its proposal."""
 
 
-def new_moment(time_ms: int, format_: int = FORMAT_REVISED) -> Moment:
-    return Moment(time_ms, new_seed(SEED_BYTES), format_)
+def new_moment(time_ms: int) -> Moment:
+    return Moment(time_ms, new_seed(SEED_BYTES))
 
 
 new_seed = os.urandom

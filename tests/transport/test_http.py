@@ -508,12 +508,12 @@ async def test_another_cluster_is_refused_with_a_reason_on_both_sides() -> None:
 
 async def test_both_sides_speak_the_highest_version_that_both_know() -> None:
     a, b = Recorder(), Recorder()
-    newer = attrs.evolve(hello(1), oldest=2, newest=4)
-    async with serve(newer, a) as one, serve(attrs.evolve(hello(2), newest=3), b) as two:
+    newer = attrs.evolve(hello(1), newest=PROTOCOL_NEWEST + 2)
+    async with serve(newer, a) as one, serve(attrs.evolve(hello(2), newest=PROTOCOL_NEWEST + 1), b) as two:
         await open_lane(one, a, two.address, BULK)
         await open_lane(two, b, one.address, BULK)
         for transport in (one, two):
-            assert {link.version for link in transport.statistics() if link.up} == {3}
+            assert {link.version for link in transport.statistics() if link.up} == {PROTOCOL_NEWEST + 1}
 
 
 async def test_another_protocol_version_is_refused() -> None:

@@ -154,8 +154,8 @@ class Scheduler(HostState):
         splits = self.splits = Splits(self, log, questions, environment.departed)
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
-        upgraded = self.upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
-        snapshots = Snapshots(self, files, committed, access, log, splits, store, questions, upgraded)
+        self.upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
+        snapshots = Snapshots(self, files, committed, access, log, splits, store, questions)
         self._snapshots = snapshots
         self.shrinker = LogShrinker(self, store, snapshots)
         installer = self._installer = Installer(
@@ -468,6 +468,7 @@ class Scheduler(HostState):
         if self.ticks % self.config.election_ticks == 0:
             self._collecting = True
             self._snapshots.look_around()
+            self.upgraded.look()
         self.guard.tick(now)
         self.stalls.tick(now)
         self.slowness.tick(now)

@@ -5,7 +5,7 @@ and the log shows that it lacks nothing up to the snapshot point.
 
 A machine's `applied_index` is that of its last proposal, but a received snapshot may end with entries of
 Raft's own, which the log here never had. Then the group's metadata says so in its place
-(`GroupMeta.restored`). Earlier releases cannot read that, so the file stays while a host may run one.
+(`GroupMeta.restored`).
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from typing import Final
 import attrs
 
 from multiraft.engine.groups.group import Group
-from multiraft.engine.peers.upgraded import Upgraded
 from multiraft.engine.queues.log_batch import LogBatch
 from multiraft.engine.snapshots.files import KeptFiles, is_temporary
 from multiraft.engine.snapshots.standing import lacks_nothing
@@ -51,14 +50,12 @@ class SpareFiles:
         self,
         files: KeptFiles,
         log: LogBatch,
-        upgraded: Upgraded,
         is_busy: Callable[[Group], bool],
         sync: Callable[[Group], None],
     ) -> None:
         """`is_busy`: the group cannot be captured now. `sync`: has it synced, and `synced` called."""
         self._files = files
         self._log = log
-        self._upgraded = upgraded
         self._is_busy = is_busy
         self._sync = sync
         self._spare: dict[Group, _Spare] = {}
@@ -107,7 +104,6 @@ class SpareFiles:
 
     def look_again(self) -> None:
         """Once in each election timeout."""
-        self._upgraded.look()
         for group in [*islice(self._spare, LOOKS_MAX)]:
             self._spare[group] = self._spare.pop(group)
             self.look(group)
@@ -140,7 +136,7 @@ class SpareFiles:
             self.forget(group)
             group.snapshot_file = None
             self._files.drop(group, spare.file)
-        elif group.meta.restored != (spare.synced, point) and self._upgraded.are_all():
+        elif group.meta.restored != (spare.synced, point):
             group.meta = attrs.evolve(group.meta, restored=(spare.synced, point))
             group.host.call_soon(partial(self._record, group))
         elif group.applied > spare.captured:
