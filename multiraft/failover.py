@@ -165,7 +165,7 @@ class Failover:
         return NEXT_ADDRESS_S if host in self._unproven else math.inf
 
     def answered(self, host: str, cluster: str | None) -> bool:
-        """Return False if the host belongs to another cluster. Hosts of earlier releases name none."""
+        """Return False if the host belongs to another cluster. A proxy may have dropped its name."""
         self._silent_since.pop(host, None)
         if cluster is not None:
             if not is_same_cluster(self.cluster, cluster):

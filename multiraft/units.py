@@ -43,5 +43,5 @@ def setting_value(name: str, value: Any) -> Any:
 
 
 def with_sizes(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """`setting_value` for each. Only numbers may be stored or sent, as earlier releases read no units."""
+    """`setting_value` for each. Only numbers are stored or sent."""
     return {name: setting_value(name, value) for name, value in settings.items()}

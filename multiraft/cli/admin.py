@@ -253,7 +253,7 @@ class Api:
     def whole(self, seconds: float = 0.0) -> dict[str, Any] | None:
         """The health of the host's whole cluster, and its load over `seconds` unless that is 0.
 
-        None: its groups are placed by hand, or it runs an earlier release.
+        None: its groups are placed by hand.
         """
         path = f"cluster/health?interval_ms={round(seconds * 1000)}"
         try:

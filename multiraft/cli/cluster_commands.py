@@ -301,7 +301,7 @@ def _machine_hosts(api: Api, which: int | str | None, machine: str | None) -> li
     """Raises: HostRefused; UsageError unless only `machine` is given."""
     if which is not None or not machine:
         raise click.UsageError("give either HOST or --machine NAME")
-    # Without a directory group, the hosts that run name their machines. An older host raises NoCluster.
+    # Without a directory group, the hosts that run name their machines.
     hosts = (cluster_of(api) or api.whole() or api.get("cluster", "hosts"))["hosts"]
     if rows := [each for each in hosts if machine in (each["machine"], _machine(each))]:
         return rows

@@ -132,7 +132,7 @@ def _drain_leaders(api: Api, number: int, timeout_s: float, as_json: bool) -> in
 
 
 def _step_down(api: Api, number: int) -> bool:
-    """False: one of the two hosts runs an earlier release, so only the planner can move the leaders."""
+    """False: the host did not get the request, so only the planner can move the leaders."""
     try:
         api.post("cluster/step-down", {"host": number}, TIMEOUT_S)
     except HostRefused:
@@ -141,7 +141,7 @@ def _step_down(api: Api, number: int) -> bool:
 
 
 def _leading(api: Api, number: int) -> int:
-    """As the host says itself. Of an older or slow one only the planner knows, some seconds later."""
+    """As the host says itself. Of a slow one only the planner knows, some seconds later."""
     row = named(without_directory(whole), number) if (whole := api.whole()) else None
     if row is not None and row["silent_s"] is not None:
         return 0  # its ranges elect others

@@ -66,7 +66,7 @@ class Cover:
 
 
 def label_in(answer: Mapping[str, Any]) -> Label | None:
-    """Hosts before 0.5 give none."""
+    """None: the host is in no cluster."""
     return Label.decode(answer["label"], "the host's label") if "label" in answer else None
 
 

@@ -59,7 +59,7 @@ class RangeList:
         return sorted(local, key=lambda each: each.keys.start)
 
     async def ask_leaders(self, page: list[RangeInfo]) -> None:
-        """Fill in leaders and sizes. Unreachable hosts and older releases are skipped."""
+        """Fill in leaders and sizes. Unreachable hosts are skipped."""
         addresses = {address for each in page for address in each.replicas}
         answers = await ask_each(self._router.host, addresses, SIZES, [each.id for each in page], TIMEOUT_S)
         for address, answer in answers.items():

@@ -166,7 +166,7 @@ class Guide:
 
     async def _ask(self, leader: str, now: float) -> None:
         address = None
-        with trio.move_on_after(ASK_S), suppress(MultiraftError):  # an older host lacks the method
+        with trio.move_on_after(ASK_S), suppress(MultiraftError):
             address = (await self.host.call(leader, ADDRESS, b"")).decode() or None
         self._addresses[leader] = address, now
 

@@ -43,9 +43,11 @@ def test_a_refused_host_goes_back_and_all_hosts_upgrade_together(tmp_path, old):
         for host in hosts:
             start(host, old)
         assert count(early) == 1
-        with pytest.raises(ConfigError, match=r"before 0\.7, and this client runs 0\.8: upgrade the hosts"):
-            with sync.connect([other.http], timeout_s=90) as db:
-                db.put(b"key", b"value")
+        with (
+            pytest.raises(ConfigError, match=r"before 0\.7, and this client runs 0\.8: upgrade the hosts"),
+            sync.connect([other.http], timeout_s=90) as db,
+        ):
+            db.put(b"key", b"value")
 
         early.stop()
         start(early)

@@ -12,7 +12,7 @@ import shlex
 import sys
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from functools import partial
 from typing import Final
 
@@ -53,7 +53,7 @@ class Answer:
     cluster: str
     is_database: bool
     hosts: dict[str, str | None]
-    """Client addresses by the names of all hosts. A release before 0.7 tells none."""
+    """Client addresses by the names of all hosts."""
 
 
 async def find_target(plan: Plan, shown: Progress) -> Target:
@@ -138,7 +138,7 @@ async def _ask(api: Api) -> Answer:
                     raise
                 continue
             name, others = api.place, {}
-            with suppress(TypeError), trio.move_on_after(PROBE_S / 3):  # an earlier release, or a hung peer
+            with trio.move_on_after(PROBE_S / 3):  # a peer may hang
                 name = (await hosts.repeat(Greet()))["host"]
                 others = await hosts.repeat(ListHosts())
             return Answer(api.place, name, hosts.remote.failover.cluster, is_database, others)

@@ -146,7 +146,7 @@ async def tell_strangers(router: Router) -> None:
                 except HostClosed:
                     return
                 except MultiraftError:
-                    continue  # its link broke, or it runs an earlier version
+                    continue  # its link broke
                 told.add((row.address, found))
                 log.warning(
                     "a host came back with a different data directory",

@@ -18,8 +18,7 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups, present
 from multiraft.engine.groups.later import Later
 from multiraft.engine.host.host import Host
-from multiraft.error_kinds import Kind, kind_of
-from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
+from multiraft.errors import ClusterMismatch, HostClosed, MultiraftError
 from multiraft.label import Label
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
@@ -31,7 +30,7 @@ RUNS: Final = "cluster-runs"
 PROGRAM: Final = "a program with state machines of its own"
 """What a host of `open_cluster` runs. Two such programs differ by their labels."""
 WITH_LABEL: Final = b"label"
-"""Makes a `RUNS` call also ask for the label and the cluster's hosts. Hosts before 0.5 ignore it."""
+"""The body of a `RUNS` call. Without it, a host of 0.7 tells neither its label nor the cluster's hosts."""
 AGAIN_S: Final = 5.0
 ANSWER_S: Final = 2.0
 ALONE: Final = -1
@@ -59,11 +58,10 @@ def tell_which(host: Host, runs: str) -> None:
             own = ALONE
         return cbor2.dumps(own)
 
-    def what(body: bytes) -> Later:
+    def what(_: bytes) -> Later:
         directory = host.groups.get(DIRECTORY)
         hosts = [] if directory is None else [each.address for each in present(directory)]
-        parts = [runs, host.upper.label.encode(), *hosts] if body == WITH_LABEL else [runs]
-        return Later.of("\0".join(parts).encode())
+        return Later.of("\0".join([runs, host.upper.label.encode(), *hosts]).encode())
 
     host.answer(CALL, which)
     host.answer(WAS_IN, lambda body: Later.of(cbor2.dumps(_was_in(host, *cbor.loads(body)))))
@@ -71,8 +69,8 @@ def tell_which(host: Host, runs: str) -> None:
 
 
 async def _ask_runs(host: Host, address: str) -> tuple[str, Label, list[str]]:
-    runs, *more = (await host.call(address, RUNS, WITH_LABEL)).decode(errors="replace").split("\0")
-    return runs, Label.decode(more[0], f"the label of {address}") if more else Label(), more[1:]
+    runs, label, *hosts = (await host.call(address, RUNS, WITH_LABEL)).decode(errors="replace").split("\0")
+    return runs, Label.decode(label, f"the label of {address}"), hosts
 
 
 async def check_alike(host: Host, runs: str, address: str) -> Label:
@@ -84,12 +82,7 @@ async def check_alike(host: Host, runs: str, address: str) -> Label:
         ClusterMismatch: The host there runs something else.
         HostUnreachable, OutcomeUnknown: It does not say.
     """
-    try:
-        other, label, hosts = await _ask_runs(host, address)
-    except HostUnreachable as error:
-        if kind_of(error) is Kind.NO_HANDLER:
-            return Label()  # it knows no such call, as it has an earlier version
-        raise
+    other, label, hosts = await _ask_runs(host, address)
     if other != runs:
         raise ClusterMismatch(
             f"the host at {address} runs {other}, and this one {runs}: name hosts of its own kind in `join`"
@@ -162,7 +155,7 @@ async def compare(host: Host, join: Sequence[str]) -> None:
 
 
 async def _was_forced(host: Host, address: str) -> bool:
-    """Whether the host there was in this one's cluster once. An earlier version does not say."""
+    """Whether the host there was in this one's cluster once."""
     asked = cbor2.dumps([cluster_of(host), own_groups(host)])
     try:
         return bool(cbor.loads(await host.call(address, WAS_IN, asked)))

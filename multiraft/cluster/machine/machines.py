@@ -167,7 +167,7 @@ class Directory(StateMachine):
             rows = (each if name == "groups" else each[1] for each in arguments[0])
             table.check_parents(map(GroupRow.decoded, rows), arguments[1])
         if name == "groups":
-            if arguments[2:]:  # not a command of its own, which would stop a replica of 0.4
+            if arguments[2:]:
                 table.announce_unsealed(arguments[2])
             for row in map(GroupRow.decoded, arguments[0]):
                 table.report(row)

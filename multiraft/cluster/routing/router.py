@@ -101,10 +101,9 @@ class Router(Routes):
                     await self.at_group(group, BARRIER, None, again=True)
                 except (NoLeader, StateMachineFailed, HostClosed):
                     raise
-                except MultiraftError as error:  # an earlier version does not know the verb, for one
+                except MultiraftError as error:
                     raise MembershipRejected(
-                        f"group {group} may be at work: a host that has it does not say, but "
-                        f"answers {error}. If that host has an earlier version, upgrade it first"
+                        f"group {group} may be at work: a host that has it does not say, but answers {error}"
                     ) from error
                 taken[group] = row.key_range
         return taken

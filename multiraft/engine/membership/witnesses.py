@@ -88,7 +88,7 @@ class Witnesses:
             self._write(right, freeze.index)
 
     def thawed(self, right: Group) -> None:
-        """The note is of no use any more. Earlier versions cannot read it."""
+        """The note is of no use any more."""
         if 0 < right.meta.spared < right.membership.version:
             self._write(right, 0)
 
