@@ -77,7 +77,6 @@ nav:
       - Security: security.md
       - Operate: operations.md
       - Upgrade: upgrading.md
-      - Older releases: older-releases.md
       - Back up and restore: backup.md
       - Recover: recovery.md
       - Load testing: load-testing.md
