@@ -53,7 +53,7 @@ def test_a_refused_host_goes_back_and_all_hosts_upgrade_together(tmp_path, old):
         start(early)
         refusal = f"{other.address} runs multiraft 0.6 and {early.address} runs 0.8"
         until(lambda: refusal in early.log and refusal in other.log)
-        until(lambda: "upgrade every host to 0.7 first" in multiraft("status", "--host", early.http).output)
+        until(lambda: "upgrade every host to 0.7 first" in multiraft("status", "--host", early.http).out)
         assert count(other) == 2
 
         early.stop()

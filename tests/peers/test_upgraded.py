@@ -2,7 +2,8 @@
 
 import pytest
 
-from multiraft.engine.groups.members import GroupMeta, predefined
+from multiraft.engine.groups.members import predefined
+from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.host.upgrade_note import NAME
 from multiraft.engine.peers.upgraded import ASK, YES
 from multiraft.protocols import PROTOCOL_OLDEST
