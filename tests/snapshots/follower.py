@@ -130,15 +130,15 @@ class Follower:
         wanted: The state of a machine that has all that the leader has committed.
     """
 
-    def __init__(self, kind):
+    def __init__(self, kind, **settings):
         self.wanted, self._last = [], 1
-        self._kind, self._drive = kind, []
+        self._kind, self._drive, self._settings = kind, [], settings
         self._open(None)
         self.group = self.host.create(GROUP, hosts=3)
         self.machine = self.group.machine
 
     def _open(self, files):
-        settings = {"max_log_bytes": BUDGET, "segment_bytes": BUDGET // 4}
+        settings = {"max_log_bytes": BUDGET, "segment_bytes": BUDGET // 4} | self._settings
         self.host = BenchHost(files, lambda _: self._kind(self._drive), **settings)
 
     def restart(self):

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from multiraft.engine.host.upgrade_note import UpgradeFile
 from multiraft.storage.snapshots import SnapshotFiles
 from tests.scheduler.bench_host import Answer
 from tests.snapshots.follower import (
@@ -72,6 +73,45 @@ def test_the_power_fails_at_any_step_of_installing_the_newer_snapshot(kind):
         if is_over:
             return
     raise AssertionError("the installation does not end")
+
+
+@pytest.mark.parametrize(("kind", "threads"), [(OnDemand, 1), (BlockingOnDemand, 1), (BlockingOnDemand, 2)])
+@pytest.mark.parametrize("is_reported_late", [False, True])
+@pytest.mark.parametrize("syncs_again", [False, True])
+def test_a_sync_from_before_a_restore_does_not_free_the_received_file(
+    kind, threads, is_reported_late, syncs_again
+):
+    """Until the next sync, only that file has the state after a power cut."""
+    follower = Follower(kind, machine_threads=threads)
+    follower.append()
+    follower.rest()
+    UpgradeFile(follower.host.files, "/data").write()  # or the file would stay for older releases
+    follower.restart()
+    follower.rest()
+    host, machine = follower.host, follower.machine
+    files = SnapshotFiles(host.files, "/data")
+
+    host.scheduler.make_durable(follower.group)
+    host.passes()
+    follower.receive_snapshot()
+    host.passes()
+    host.writer.sync()
+    host.passes()  # it is recorded, and its restore waits behind the sync
+    assert machine.drive == []
+    host.settle()
+    if is_reported_late:  # the workers report in order, but the file's safety must not hang on that
+        host.scheduler._snapshots.spare.synced(follower.group, captured=2, stands=2)
+        host.scheduler._snapshots.spare.look(follower.group)
+        host.settle()
+    assert (machine.entries, machine.drive) == (follower.wanted, [(2, b"2")])
+    assert len(files.files(GROUP)) == 1
+
+    if syncs_again:
+        host.tick(host.config.election_ticks)
+        follower.rest()
+        assert (machine.drive, files.files(GROUP)) == (follower.wanted, [])
+    follower.restart()
+    follower.assert_whole()
 
 
 @every_machine
