@@ -227,7 +227,7 @@ class StateMachine:
         the error is logged and the range is neither split by size nor merged.
 
         With `snapshot_on_demand`, any replica also calls it now and then while a member is behind, to keep
-        entries for that member where they are smaller than the state.
+        entries for that member where they are cheaper than a copy of the state.
         """
         return None
 

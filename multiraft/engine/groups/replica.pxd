@@ -16,7 +16,7 @@ cdef class Replica:
     cdef public ReadTable reads
     cdef public list apply_queue
     cdef public int64_t piece_entries, result_bytes
-    cdef public double call_s
+    cdef public double call_s, untallied_s
     cdef public object membership, tail, on_drained, log, host, removed
     cdef public int64_t machine_at, replay_to, snapshot_index, applied, applied_term, bytes_since_snapshot
     cdef public int64_t snapshot_interval_entries, snapshot_interval_bytes, untallied, state_since, due

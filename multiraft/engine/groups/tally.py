@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
 SLOW_ENTRY_S: Final = 0.0001
 """An `apply` that takes longer per entry counts in `Tally.slow_apply_s`."""
+APPLY_STEP_S: Final = 0.01
+"""A group's time in `apply` reaches `Tally.apply_s` in steps of at least this. So that has about 100 new
+groups in a second for each thread, however many are written to."""
 
 
 class Tally:
@@ -23,15 +26,18 @@ class Tally:
         reads: Those that this host asked for, likewise.
         slow_apply_s: The time of slow calls of `apply`, by group, since its last snapshot (take.py).
         recent_apply_s: The same, since the last look for slowness (slowness.py).
+        apply_s: The time of all calls of `apply`, by group, since the last look for absent hosts
+            (lacking.py).
     """
 
-    __slots__ = ("_readers", "reads", "recent_apply_s", "slow_apply_s", "writes", "written")
+    __slots__ = ("_readers", "apply_s", "reads", "recent_apply_s", "slow_apply_s", "writes", "written")
 
     def __init__(self) -> None:
         self.writes: defaultdict[GroupId, int] = defaultdict(int)
         self.reads: defaultdict[GroupId, int] = defaultdict(int)
         self.slow_apply_s: defaultdict[GroupId, float] = defaultdict(float)
         self.recent_apply_s: defaultdict[GroupId, float] = defaultdict(float)
+        self.apply_s: defaultdict[GroupId, float] = defaultdict(float)
         self.written: list[Group] = []
         """Groups with writes that only their `untallied` counts so far."""
         self._readers: WeakSet[TallyReader] = WeakSet()
@@ -57,6 +63,7 @@ class Tally:
         self.writes.pop(group, None)
         self.reads.pop(group, None)
         self.slow_apply_s.pop(group, None)
+        self.apply_s.pop(group, None)
 
     def _gather(self) -> None:
         for group in self.written:

@@ -9,7 +9,7 @@ from typing import Final
 from multiraft.engine.groups.checks import Capture
 from multiraft.engine.groups.contract import captured, results_of
 from multiraft.engine.groups.group import Group
-from multiraft.engine.groups.tally import SLOW_ENTRY_S
+from multiraft.engine.groups.tally import APPLY_STEP_S, SLOW_ENTRY_S
 from multiraft.errors import StorageFailed
 from multiraft.messages import Run, Snapshot
 from multiraft.native import new_entry
@@ -43,6 +43,10 @@ def size_next_piece(group: Group, count: int, took_s: float, batch_s: float) -> 
     A call costs a fixed time and a time per entry. Only the second shrinks with the piece, so a machine that
     syncs in each call must not end up with single entries. `batch_s` is the fixed cost of the shared store.
     """
+    group.untallied_s += took_s
+    if group.untallied_s >= APPLY_STEP_S:
+        group.host.tally.apply_s[group.id] += group.untallied_s
+        group.untallied_s = 0.0
     if took_s > count * SLOW_ENTRY_S:
         group.host.tally.slow_apply_s[group.id] += took_s
         group.host.tally.recent_apply_s[group.id] += took_s

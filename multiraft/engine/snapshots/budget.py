@@ -10,7 +10,8 @@ work per write is even, and no entry gets older than the sum of the two. The res
 segments at the two ends of the log, which are partly empty.
 
 Old entries stay all the same if a member lacks them and the state is larger (`SparedEntries`). The collector
-copies them forward, so they take their room from the others and do not lengthen the log.
+copies them forward, so they take their room from the others and do not lengthen the log. They do not stay if
+applying them would take much longer than copying that state (`Replays`).
 
 A full disk is a budget of zero.
 """
@@ -45,6 +46,15 @@ MEMBER_TIMES: Final = 2
 """Beyond this multiple of the budget, the log is not kept for a member that a snapshot serves as well."""
 FULL_DISK_BYTES: Final = 1 << 20
 """On a full disk, so much log is worth any snapshot that fits."""
+
+COPY_S: Final = 0.025
+COPY_BYTES_PER_S: Final = 20 << 20
+"""What it is taken to cost to write, send and restore a snapshot: a few syncs, and its bytes at this rate."""
+REPLAY_TIMES: Final = 2
+"""A copy is much quicker than a replay that takes this multiple of its time."""
+REPLAY_S: Final = 2.0
+"""A returning host replays for so long, in all its groups together, although copies would be much quicker.
+So a short outage copies nothing, whatever is wrong with the estimate of a copy."""
 
 OWN_ENTRIES_MIN: Final = 4
 OWN_ENTRIES_MAX: Final = 1000
@@ -223,6 +233,60 @@ class SparedEntries:
             return 0
         self._weights[claim.rank] -= claim.weight
         return claim.old
+
+
+def copy_seconds(state_bytes: int, measured_s: float) -> float:
+    """How long a member takes to get the state. `measured_s`: the steps of that which this host has timed."""
+    return COPY_S + max(state_bytes / COPY_BYTES_PER_S, measured_s)
+
+
+class Replays:
+    """A few bytes of entries can take minutes to apply. This decides which an absent host is not to replay.
+
+    It will need about as long for them as this host has. A group's replay is too long if a copy is much
+    quicker, and the other such groups have left too little of `REPLAY_S`. So all replays together take at
+    most that, and `REPLAY_TIMES` as long as copying everything.
+    """
+
+    def __init__(self) -> None:
+        self._seconds: dict[GroupId, float] = {}
+        """This host's time in `apply` since the other left."""
+        self._shares: dict[GroupId, float] = {}
+        """Of `REPLAY_S`: the replays that stay although a copy is much quicker."""
+        self._shared_s = 0.0
+        """Their sum."""
+        self._cut_s: dict[GroupId, float] = {}
+        """How long a replay was when its log was last to be cut for it."""
+
+    def add(self, group: GroupId, seconds: float) -> bool:
+        """The group has applied for so much longer. Returns whether it is worth a look.
+
+        A cut may leave the entries, for example for another member. The next one then waits until the replay
+        has doubled, so that few snapshots are taken in vain.
+        """
+        total_s = self._seconds[group] = self._seconds.get(group, 0.0) + seconds
+        return total_s > max(REPLAY_TIMES * COPY_S, 2 * self._cut_s.get(group, 0.0))
+
+    def is_too_long(self, group: GroupId, copy_s: float) -> bool:
+        """Whether the group's entries are to go. If not, it may take a share of `REPLAY_S`."""
+        self._shared_s -= self._shares.pop(group, 0.0)
+        replay_s = self._seconds.get(group, 0.0)
+        if replay_s <= REPLAY_TIMES * copy_s:
+            return False
+        if self._shared_s + replay_s > REPLAY_S:
+            return True
+        self._shares[group] = replay_s
+        self._shared_s += replay_s
+        return False
+
+    def note_cut(self, group: GroupId) -> None:
+        """The group's log is about to be cut, because its replay is too long."""
+        self._cut_s[group] = self._seconds[group]
+
+    def forget(self, group: GroupId) -> None:
+        self._shared_s -= self._shares.pop(group, 0.0)
+        self._seconds.pop(group, None)
+        self._cut_s.pop(group, None)
 
 
 class Costs:

@@ -1,4 +1,7 @@
-"""Carries out the log's budget (budget.py): visits the groups in turn, and says which ones hold the log."""
+"""Carries out the log's budget (budget.py): visits the groups in turn, and says which ones hold the log.
+
+It also ends a group's snapshot interval early, where an absent member would take too long over the entries.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.snapshots import budget
 from multiraft.engine.snapshots.budget import Decision, GroupLogFacts, Pace, Step, decide
-from multiraft.engine.snapshots.tails import has_own_interval, held, last_proposal, own_tail
+from multiraft.engine.snapshots.tails import has_own_interval, held, last_proposal, own_tail, tail_start
 from multiraft.engine.snapshots.take import Snapshots
 from multiraft.interfaces import LogStore
 from multiraft.types import GroupId
@@ -46,7 +49,7 @@ class LogShrinker:
         self._usage = usage
         due = self.pace.due(weight=usage.weight, written=usage.written, budget=limit, groups=groups)
         self._shares = {each: share for each, share in self._shares.items() if snapshots.is_shrinking(each)}
-        if not due:
+        if not (due or snapshots.lacked.grown):
             return
         self._room = 1 - sum(self._shares.values())
         snapshots.logged_bytes_max = budget.logged_bytes_max(usage.budget, groups)
@@ -63,6 +66,41 @@ class LogShrinker:
         self.pace.visited(count=visits, fruitful=fruitful, horizon=horizon, groups=groups)
         if visits < due and snapshots.costs.hurries:
             self._name_next(horizon)
+        for group in [*islice(snapshots.lacked.grown, budget.VISITS_MAX)]:
+            del snapshots.lacked.grown[group]
+            self._shorten_replay(group)
+
+    def _shorten_replay(self, group: Group) -> None:
+        """Cut the log as at the end of an interval, if an absent member is better off with a snapshot.
+
+        It cannot wait for that end: the member may be back by then, and a restart forgets the times. The
+        tail stays, and so does whatever the program has set or is reading.
+        """
+        snapshots = self._snapshots
+        if group.failed is not None or self._host.disk_full or not snapshots.is_able(group):
+            return
+        is_busy = self._room <= 0 or snapshots.is_busy(group) or snapshots.is_held(group)
+        # The size comes first, as every other cut of this log needs it too, and cannot wait for it.
+        if not snapshots.sizes.is_current(group) or is_busy:
+            snapshots.lacked.grown[group] = None  # the next tick looks again
+            return
+        if has_own_interval(group) or own_tail(group) is not None:
+            return
+        index = tail_start(group, group.applied, group.limit("snapshot_keep_entries"))
+        is_read = group.tail is not None and group.tail.read_after(default=index) < index
+        if not is_read and snapshots.lacked.wants_cut(group, index):
+            # Neither names old entries, so `LackedEntries.spare` decides about all before the tail.
+            if group.applied > group.snapshot_index:
+                self._shrink(group, 0)
+            else:
+                snapshots.trim(group, 0)
+
+    def _shrink(self, group: Group, index: int) -> None:
+        """Begin a snapshot, within the window. The entries up to `index` are old."""
+        size = 0 if group.machine.snapshot_on_demand else _state_bytes(group) + group.bytes_since_snapshot
+        self._shares[group] = self._snapshots.costs.share(size)
+        self._room -= self._shares[group]
+        self._snapshots.shrink(group, index)
 
     def _name_next(self, horizon: int) -> None:
         """The round waits for snapshots. The groups that come next have had their old entries longest."""
@@ -88,14 +126,10 @@ class LogShrinker:
         elif snapshots.is_busy(group):
             reason, acts = budget.BUSY, False
         else:
-            facts = self._facts(group, old)
-            decision = self._decide(group, facts)
+            decision = self._decide(group, self._facts(group, old))
             reason, acts = decision.reason, decision.step is Step.SNAPSHOT
             if acts:
-                grown = 0 if group.machine.snapshot_on_demand else group.bytes_since_snapshot
-                self._shares[group] = snapshots.costs.share(facts.state_bytes + grown)
-                self._room -= self._shares[group]
-                snapshots.shrink(group, decision.index)
+                self._shrink(group, decision.index)
             elif decision.step is Step.CUT:
                 acts = snapshots.trim(group, decision.index)
         if acts:
@@ -152,8 +186,7 @@ class LogShrinker:
             obstacle = budget.OWN_INTERVAL
         elif self._room <= 0 or self._snapshots.is_held(group):
             obstacle = budget.BUSY
-        file = group.snapshot_file
-        state_bytes = group.log.state_bytes if file is None else file.file_bytes
+        state_bytes = _state_bytes(group)
         return GroupLogFacts(
             base=base,
             old=old,
@@ -195,3 +228,9 @@ class LogShrinker:
             f"the log of {self._host.config.data_dir} is over its budget (max_log_bytes), with old entries "
             f"of at least {groups}. The largest: {'; '.join(named)}"
         ]
+
+
+def _state_bytes(group: Group) -> int:
+    """Of its last snapshot. 0: it has none."""
+    file = group.snapshot_file
+    return group.log.state_bytes if file is None else file.file_bytes

@@ -1,8 +1,9 @@
-"""How large the states of groups are, as far as that is cheap to know."""
+"""How large the states of groups are, and how long a copy takes, as far as that is cheap to know."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
@@ -12,6 +13,7 @@ from multiraft.engine.groups.contract import inner
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.queues.machine_access import MachineAccess
+from multiraft.engine.snapshots.budget import COPY_S, copy_seconds
 from multiraft.interfaces import StateMachine
 from multiraft.types import Index
 
@@ -21,6 +23,14 @@ FRESH_TIMEOUTS: Final = 30
 """Election timeouts for which a size holds although its group is written to."""
 MEASURED_MAX: Final = 8
 """States that workers measure at a time."""
+
+
+class CopyStep(Enum):
+    """The parts of a copy in which the machine's own code runs."""
+
+    CAPTURE = auto()
+    WRITE = auto()
+    RESTORE = auto()
 
 
 @attrs.frozen
@@ -45,6 +55,8 @@ class StateSizes:
         self._known: dict[Group, _Size] = {}
         self._unanswered: set[Group] = set()
         """Groups whose measurement has not ended."""
+        self._steps_s: dict[Group, dict[CopyStep, float]] = {}
+        """The last time of each step, for groups in which one was ever slow."""
 
     def of(self, group: Group) -> int | None:
         """In bytes. None: not known, or not yet."""
@@ -66,8 +78,23 @@ class StateSizes:
         if group.failed is None and group.machine.snapshot_on_demand:
             self._known[group] = _Size(size, group.applied, self._host.ticks)
 
+    def is_current(self, group: Group) -> bool:
+        """Whether `of` has the best answer that there will be. If not, the machine is asked."""
+        self.of(group)
+        return not (group.machine.snapshot_on_demand and self.is_awaited(group))
+
+    def note_step(self, group: Group, step: CopyStep, seconds: float) -> None:
+        """A small state can be slow to copy, as when `restore` builds an index."""
+        if group.failed is None and (seconds > COPY_S or group in self._steps_s):
+            self._steps_s.setdefault(group, {})[step] = seconds
+
+    def copy_s(self, group: Group, state_bytes: int) -> float:
+        """How long a member would take to get the group's state, if that has this size."""
+        return copy_seconds(state_bytes, sum(self._steps_s.get(group, {}).values()))
+
     def forget(self, group: Group) -> None:
         self._known.pop(group, None)
+        self._steps_s.pop(group, None)
 
     def _ask(self, group: Group, until_then: int | None) -> None:
         """The hooks run where queries do, and like those not during a restore, split or merge."""

@@ -48,7 +48,7 @@ from multiraft.engine.snapshots.batches import FileBatches
 from multiraft.engine.snapshots.budget import Costs
 from multiraft.engine.snapshots.files import KeptFiles, is_temporary
 from multiraft.engine.snapshots.lacking import LackedEntries
-from multiraft.engine.snapshots.sizes import StateSizes
+from multiraft.engine.snapshots.sizes import CopyStep, StateSizes
 from multiraft.engine.snapshots.spare import SpareFiles
 from multiraft.engine.snapshots.standing import lacks_nothing
 from multiraft.engine.snapshots.tails import has_own_interval, held, is_set, own_tail, tail_start
@@ -379,6 +379,7 @@ class Snapshots:
         if work.error is not None:
             self._written(taking, None, failure_in(group.id, work.method, work.error))
             return
+        self.sizes.note_step(group, CopyStep.CAPTURE, work.capture_s)
         if group.machine.snapshot_on_demand and not taking.wants_file:
             taking.phase = Phase.SYNCING
             # Now: what is applied meanwhile need not become durable.
@@ -416,6 +417,7 @@ class Snapshots:
         else:
             read = partial(self._host.guard.watch, group.id, WRITING, self._read_or_write, group, state)
             job, done = self._costed(taking, read, partial(self._have_state, taking), work.capture_s)
+            job, done = self._as_step(group, CopyStep.WRITE, job, done)
             self._access.read_state(group, job, done, lazy=not isinstance(chunks, list))
 
     def _read_or_write(self, group: Group, state: CapturedState) -> CapturedState | SnapshotFile:
@@ -466,6 +468,21 @@ class Snapshots:
         """The same job and callback. For the budget, they note the time in the worker, without its queue."""
         if taking.purpose is not Purpose.BUDGET:
             return job, done
+
+        def note(result: object, took_s: float) -> None:
+            size = result.file_bytes if isinstance(result, SnapshotFile) else 0
+            self.costs.note(
+                _size(result.chunks) if isinstance(result, CapturedState) else size, capture_s + took_s
+            )
+
+        return self._timed(job, done, note)
+
+    def _as_step(self, group: Group, step: CopyStep, job: Call, done: Done) -> tuple[Call, Done]:
+        """The same job and callback. They note its time as part of what a copy of the state costs."""
+        return self._timed(job, done, lambda _, took_s: self.sizes.note_step(group, step, took_s))
+
+    def _timed(self, job: Call, done: Done, note: Callable[[object, float], None]) -> tuple[Call, Done]:
+        """Before `done`, `note` gets the job's result and its time in the worker."""
         clock, took_s = self._host.clock, 0.0
 
         def timed() -> object:
@@ -476,10 +493,7 @@ class Snapshots:
             return result
 
         def noted(result: object, error: BaseException | None) -> None:
-            size = result.file_bytes if isinstance(result, SnapshotFile) else 0
-            self.costs.note(
-                _size(result.chunks) if isinstance(result, CapturedState) else size, capture_s + took_s
-            )
+            note(result, took_s)
             done(result, error)
 
         return timed, noted
@@ -545,8 +559,9 @@ class Snapshots:
                     raise _NoRoom(group, error) from error
                 raise
 
-        job = partial(self._host.guard.watch, group.id, WRITING, write)
-        self._access.read_state(group, job, partial(self._written, taking), lazy=not isinstance(chunks, list))
+        watched = partial(self._host.guard.watch, group.id, WRITING, write)
+        job, done = self._as_step(group, CopyStep.WRITE, watched, partial(self._written, taking))
+        self._access.read_state(group, job, done, lazy=not isinstance(chunks, list))
 
     def start(self) -> None:
         """Capture as many as may be under way. Called now and then: groups that stopped make room."""
@@ -610,7 +625,8 @@ class Snapshots:
         group.restoring = group.catching_up = True
 
         restored = partial(self._restored, group, file, done)
-        self._access.run_apart(group.id, group.machine, partial(self._restore, group, file), restored)
+        timed = self._as_step(group, CopyStep.RESTORE, partial(self._restore, group, file), restored)
+        self._access.run_apart(group.id, group.machine, *timed)
 
     def _restore(self, group: Group, file: SnapshotFile) -> None:
         """In a worker."""
