@@ -136,7 +136,14 @@ def test_moderate_replays_of_many_groups_share_one_allowance(kind):
     assert hosts.away.busy_s <= REPLAY_S
 
 
-@pytest.mark.parametrize("kind", [Durable, MeasuredLater])
+def test_states_of_unknown_size_share_it_at_the_end_of_their_intervals():
+    hosts = Outage(Unmeasured, dict.fromkeys(range(1, 9), 0), {"entry_s": 0.00015}).begin()
+    hosts.load(11_000, 1000)
+    assert len(hosts.end()) >= 7
+    assert hosts.away.busy_s <= REPLAY_S
+
+
+@pytest.mark.parametrize("kind", [Durable, Unmeasured, MeasuredLater])
 def test_the_budget_spares_no_slow_entries_of_quiet_groups(kind):
     sizes = dict.fromkeys(range(1, 11), 100_000)
     hosts = Outage(kind, sizes, {"entry_s": 0.02}, max_log_bytes=BUDGET).begin()
@@ -193,6 +200,26 @@ def test_no_further_snapshot_is_taken_or_sent(kind, size, entry_s, entries, sett
     hosts = Outage(kind, {1: size}, {"entry_s": entry_s}, **settings).begin()
     hosts.load(entries)
     assert [site.snapshots for site in hosts.running()] == [entries // 10_000] * 2
+    assert hosts.end() == []
+
+
+@pytest.mark.parametrize("kind", [Durable, Unmeasured, MeasuredLater])
+def test_the_budget_spares_a_few_slow_entries_of_many_large_states(kind):
+    sizes = dict.fromkeys(range(1, 21), 16 * MIB)
+    hosts = Outage(kind, sizes, {}, max_log_bytes=BUDGET)
+    hosts.write(sizes, 1, 5000)  # a lighter log is not worth a snapshot
+    hosts.begin().kind.entry_s = 0.1
+    hosts.load(2, 1)
+    hosts.age(2)
+    assert all(hosts.sites[0].groups[each].raft.first_index > 2 for each in sizes), "the budget has acted"
+    hosts.kind.entry_s = 0.0
+    assert hosts.end() == []
+
+
+def test_a_state_in_memory_that_turns_out_large_is_not_copied():
+    hosts = Outage(InMemory, {1: 32 * MIB}, {"entry_s": 0.0003}).begin()
+    hosts.load(9000)
+    assert [site.snapshots for site in hosts.running()] == [1, 1]
     assert hosts.end() == []
 
 

@@ -269,10 +269,10 @@ class Replays:
 
     def is_too_long(self, group: GroupId, copy_s: float) -> bool:
         """Whether the group's entries are to go. If not, it may take a share of `REPLAY_S`."""
-        self._shared_s -= self._shares.pop(group, 0.0)
         replay_s = self._seconds.get(group, 0.0)
         if replay_s <= REPLAY_TIMES * copy_s:
             return False
+        self._shared_s -= self._shares.pop(group, 0.0)
         if self._shared_s + replay_s > REPLAY_S:
             return True
         self._shares[group] = replay_s
