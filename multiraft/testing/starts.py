@@ -15,6 +15,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, cast
 
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
+from multiraft.runtime.signatures import signature_of
 from multiraft.types import GroupId, KeyRange
 
 HANG_S: Final = 5
@@ -41,7 +42,7 @@ class Application:
         """Returns what the application would pass to `open_host`."""
         self.stop()
         try:
-            inspect.signature(self._make).bind()
+            signature_of(self._make).bind()
         except TypeError:
             return self._make  # it takes the group id
         except ValueError:

@@ -10,6 +10,7 @@ from typing import Any
 
 from multiraft.errors import ConfigError
 from multiraft.runtime.application import load_module, load_name
+from multiraft.runtime.signatures import signature_of
 
 
 def load_workload(reference: str) -> Callable[[Any, int], Awaitable[object]]:
@@ -32,7 +33,7 @@ def _checked(
     if not callable(call) or not any(map(inspect.iscoroutinefunction, (call, type(call).__call__))):
         raise wrong
     try:
-        inspect.signature(call, follow_wrapped=False).bind(*parameters)
+        signature_of(call, follow_wrapped=False).bind(*parameters)
     except TypeError:
         raise wrong from None
     return call

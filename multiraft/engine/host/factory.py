@@ -15,6 +15,7 @@ from multiraft.errors import ConfigError
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.runtime import system
 from multiraft.runtime.application import load_callable
+from multiraft.runtime.signatures import signature_of
 
 AnyFactory = Callable[..., StateMachine | MachineFactory]
 """`machines(group_id)`, `machines(group_id, data_dir)`, or `machines(data_dir)`, which returns the first."""
@@ -31,18 +32,18 @@ def _without_default(signature: inspect.Signature) -> list[inspect.Parameter]:
 
 def _is_variadic(machines: Any) -> bool:
     with suppress(ValueError):  # a wrapper in C, such as that of `functools.cache`
-        own = inspect.signature(machines, follow_wrapped=False).parameters.values()
+        own = signature_of(machines, follow_wrapped=False).parameters.values()
         return any(each.kind in _VARIADIC for each in own)
     return True
 
 
 def _signature(machines: Any) -> inspect.Signature:
     """`functools.wraps` shows the wrapped function's parameters, also those that the wrapper supplies."""
-    shown = inspect.signature(machines)
+    shown = signature_of(machines)
     outer = inspect.unwrap(machines, stop=lambda each: not _is_variadic(each))
     if _is_variadic(outer):
         return shown
-    own = inspect.signature(outer, follow_wrapped=False)
+    own = signature_of(outer, follow_wrapped=False)
     if [*own.parameters][:1] == ["data_dir"]:  # even with a default, it cannot be meant for the group's id
         return shown
     names, wanted = [each.name for each in _without_default(own)], _without_default(shown)
@@ -68,7 +69,7 @@ def load_factory(reference: str, field: str) -> AnyFactory:
         if not takes_data_dir(machines):
             _signature(machines).bind(1)
         elif len(_required(machines)) > 1:
-            inspect.signature(with_data_dir(machines, Path())).bind(1)
+            signature_of(with_data_dir(machines, Path())).bind(1)
     except TypeError:
         reason = f"{reference} must take (group_id), (group_id, data_dir) or (data_dir)"
         raise ConfigError(field, reason) from None
