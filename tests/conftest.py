@@ -16,7 +16,7 @@ from multiraft.logs import _line
 from tests import tiers
 from tests.unexpected import nothing_unexpected
 
-pytest_plugins = ["tests.costs"]
+pytest_plugins = ["tests.costs", "tests.rocksdb"]
 
 
 @pytest.fixture(autouse=True)

@@ -15,6 +15,7 @@ from multiraft.cli.ports import free_ports
 from multiraft.kv.types import keys
 from multiraft.ranges import AccessDenied, UnknownFunction
 from multiraft.remote import wire
+from multiraft.runtime.rocksdb import require_rocksdb
 from tests.ranges.hosts import add, push
 from tests.transport.certificates import make_files
 
@@ -25,6 +26,7 @@ TOKEN = "sixteen-characters"
 
 @contextmanager
 def served(folder, settings):
+    require_rocksdb()
     listen, http = (f"127.0.0.1:{port}" for port in free_ports(2))
     path = folder / "host.toml"
     path.write_text(

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from signal import SIGCONT, SIGSTOP, SIGTERM
 
 from multiraft.cli.ports import free_ports
+from multiraft.runtime.rocksdb import require_rocksdb
 from tests.processes.children import PATIENCE_S, Executed
 from tests.processes.forked import Command
 
@@ -81,6 +82,8 @@ class ServeHost:
             popen: For `Executed`.
         """
         assert not self.runs, f"{self.name} runs"
+        if "--machines" not in flags and "--config" not in flags:  # the file may name machines too
+            require_rocksdb()  # here, where tests/rocksdb.py sees the refusal
         words = ["serve", "--listen", self.listen, "--http", self.http, "--data-dir", self.data_dir, *flags]
         if peers is not None:
             words += ["--peers", ",".join(getattr(each, "address", each) for each in peers)]

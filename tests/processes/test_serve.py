@@ -13,6 +13,7 @@ import pytest
 import trustme
 
 from multiraft.cli.ports import free_ports
+from multiraft.runtime.rocksdb import require_rocksdb
 from multiraft.transport.tls import load_tls
 from tests.cli.helpers import ROOT, assert_one_clear_line, command_line, multiraft
 from tests.transport.certificates import make_files
@@ -23,6 +24,7 @@ from tests.transport.certificates import make_files
 @pytest.mark.smoke
 def test_serve_keeps_its_data_over_a_clean_stop(tmp_path: Path) -> None:
     """SIGTERM is status 0, and what was written is there the next time."""
+    require_rocksdb()
     listen, http = free_ports(2)
     path = tmp_path / "host.toml"
     path.write_text(

@@ -51,6 +51,7 @@ from multiraft.ranges.state.bulk import read_block
 from multiraft.ranges.state.levels import File, deep_bytes, overlapping, top_bytes
 from multiraft.ranges.state.rows import NUMBER, Block, Row
 from multiraft.runtime import system
+from multiraft.runtime.rocksdb import require_rocksdb
 
 with suppress(ModuleNotFoundError):  # clients do without it, and hosts call `require_rocksdb`
     from rocksdict import (
@@ -168,6 +169,7 @@ class Database:
     """
 
     def __init__(self, path: str, *, cache_bytes: int, table_bytes: int = TABLE_BYTES) -> None:
+        require_rocksdb()
         _check_process()
         self.path = path
         self._unlogged = WriteOptions()
