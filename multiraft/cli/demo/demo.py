@@ -11,6 +11,7 @@ from typing import Any, Final
 import attrs
 import click
 import trio
+from click.core import ParameterSource
 
 from multiraft.cli.deadline import deadline
 from multiraft.cli.demo.bank import ACCOUNTS, BALANCE, Bank
@@ -18,6 +19,7 @@ from multiraft.cli.demo.changes import SETTINGS, STEP_TIMEOUT_S, Changes, timed
 from multiraft.cli.demo.checks import busiest_leader, measure_failover, verify, wait_caught_up
 from multiraft.cli.demo.cluster import Cluster, open_cluster
 from multiraft.cli.demo.demo_view import View, viewing
+from multiraft.cli.demo.engine import run_demo
 from multiraft.cli.demo.workload import Ledger, Workload, unicode_names
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.output import print_facts, print_json
@@ -29,6 +31,9 @@ from multiraft.runtime.rocksdb import require_rocksdb
 BEGIN: Final = 3
 """Hosts that begin the cluster."""
 JOIN: Final = 2
+RANGES: Final = 30
+ENGINE_GROUPS: Final = 2000
+LOAD_S: Final = 10.0
 START_TIMEOUT_S: Final = 60.0
 COMPLAINTS_SHOWN: Final = 10
 TICK_S: Final = 0.5
@@ -78,11 +83,12 @@ class Report:
 
 @click.command("demo")
 @click.option(
+    "--engine", is_flag=True, help="Run thousands of groups of a plain state machine instead of the store."
+)
+@click.option(
     "--groups",
     type=click.IntRange(1, 10_000),
-    default=30,
-    show_default=True,
-    help="Minimum number of ranges to split into.",
+    help=f"Minimum number of ranges to split into. Default: {RANGES}; with --engine, {ENGINE_GROUPS:,}.",
 )
 @click.option(
     "--payload", type=Size(1), default=16, show_default=True, help="Value size, such as 100 or 4KiB."
@@ -91,7 +97,7 @@ class Report:
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="Failover scenario: duration of the load. Default: 10.",
+    help="Failover scenario and --engine: duration of the load. Default: 10.",
 )
 @click.option(
     "--kill-leader/--no-kill-leader",
@@ -103,7 +109,8 @@ class Report:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object as the last line.")
 def command(
-    groups: int,
+    engine: bool,
+    groups: int | None,
     payload: int,
     hosts: int | None,
     seconds: float | None,
@@ -123,17 +130,29 @@ def command(
     --hosts, --seconds or --[no-]kill-leader select a shorter failover scenario instead: hosts and groups are
     fixed, and the busiest leader is killed halfway through the load and restarted.
 
+    --engine needs no RocksDB. Three hosts run 2,000 groups of a plain state machine, and one is killed under
+    load and restarted. It prints the groups per host, the frames between idle hosts and the writes per sync,
+    and verifies every acknowledged write on every host. It takes only --groups, --seconds and --data-dir.
+
     \b
+      multiraft demo --engine
       multiraft demo --groups 500
       multiraft demo --hosts 5 --seconds 20
     """
-    require_rocksdb()
+    if engine:
+        has_payload = click.get_current_context().get_parameter_source("payload") != ParameterSource.DEFAULT
+        if has_payload or as_json or (hosts, kill_leader) != (None, None):
+            raise click.UsageError("--engine takes only --groups, --seconds and --data-dir")
+        run_async(lambda: run_demo(groups or ENGINE_GROUPS, seconds or LOAD_S, data_dir))
+        return 0
+    require_rocksdb(otherwise="`multiraft demo --engine` runs without it")
+    groups = groups or RANGES
     failover = None
     if (hosts, seconds, kill_leader) != (None, None, None):
         hosts = hosts or BEGIN
         if kill_leader and hosts < 3:
             raise click.UsageError("--kill-leader needs three hosts: with fewer, no majority is left")
-        failover = Failover(hosts, seconds or 10.0, hosts >= 3 and kill_leader is not False)
+        failover = Failover(hosts, seconds or LOAD_S, hosts >= 3 and kill_leader is not False)
     report = run_async(lambda: _demo(groups, payload, data_dir, failover))
     for complaint in report.complaints[:COMPLAINTS_SHOWN]:
         print(f"multiraft: {complaint}", file=sys.stderr)
