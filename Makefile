@@ -1,8 +1,8 @@
-# Everything runs from a clone with nothing but Python 3.14 and make: the first target
+# Everything runs from a clone with nothing but Python 3.14 or 3.15 and make: the first target
 # that needs them installs the pinned dependencies into .venv, in this folder.
 #
-#   make demo     three hosts under load, one of which is killed; compiles nothing
-#   make demo-full  compiled: hosts join, die and leave                        (ARGS="--groups 500")
+#   make demo     2,000 groups on three hosts, one of which is killed; compiles nothing (ARGS="--groups 500")
+#   make demo-full  the store, compiled: hosts join, die and leave; needs RocksDB       (ARGS="--groups 500")
 #   make build    compiles what was edited; test and bench do so too           (CONTRIBUTING.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
 #   make presubmit  about ten minutes of checks and tests, before each submission
@@ -17,9 +17,12 @@
 #   make docs     the documentation as a site, in build/site: open index.html
 #   make clean    removes what was built, .venv included
 
-# The newest Python that has RocksDB, which the demo and many tests need.
+# The newest Python that has RocksDB, which the store's demo and many tests need.
 PYTHON_VERSION := $(shell cat .python-version)
-PYTHON ?= $(shell python$(PYTHON_VERSION) -V >/dev/null 2>&1 && echo python$(PYTHON_VERSION) || echo python3)
+# $(call IF_RUNS,command) is that command, or nothing.
+IF_RUNS = $(shell $(1) -V >/dev/null 2>&1 && echo $(1))
+# pyenv's shims obey .python-version, and run no other Python here unless PYENV_VERSION names it.
+PYTHON ?= $(or $(call IF_RUNS,python$(PYTHON_VERSION)),$(call IF_RUNS,env PYENV_VERSION=3.15 python3.15),python3)
 ARGS ?=
 # Workers for tests that keep a processor busy, and for those that mostly wait.
 JOBS ?= logical --maxprocesses 8
@@ -33,6 +36,7 @@ BENCH_STAMP := .venv/.installed-bench
 DOCS_STAMP := .venv/.installed-docs
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq install --no-compile -c constraints.txt
 IS_COMPILED := $(BIN)/python -c 'from multiraft.compiled import COMPILED; exit(not COMPILED)' 2>/dev/null
+HAS_ROCKSDB := $(BIN)/python -c 'import rocksdict' 2>/dev/null
 # Compiling is left to `build`, as pip would hide its progress. What was compiled comes back from the cache.
 INSTALL := MULTIRAFT_BUILD=$$($(IS_COMPILED) || echo python) $(PIP) --no-build-isolation -e
 
@@ -46,18 +50,16 @@ export PYTHONDONTWRITEBYTECODE :=
 build: $(STAMP)
 	@$(IS_COMPILED) || [ "$$MULTIRAFT_BUILD" = python ] || $(BIN)/python setup.py -q build_ext --inplace
 
-ifeq ($(ARGS),)
 demo: $(RUNTIME_STAMP) $(if $(filter compiled,$(MULTIRAFT_BUILD)),build)
-	$(BIN)/multiraft demo --seconds 10
+	$(BIN)/multiraft demo --engine $(ARGS)
 	@echo
 	@echo "Next, after compiling for about four minutes:"
-	@echo "  make demo-full                               the full demo: hosts join, die and leave while ranges split"
 	@echo '  make bench ARGS="--groups 5000 --rate 500"   a load test of thousands of groups'
-else
-demo: demo-full
-endif
+	@echo "  make demo-full                               the key-value store grows and heals; needs Python $(PYTHON_VERSION)"
 
-demo-full: build
+# Without RocksDB the demo refuses, so nobody should wait for the compiler first.
+demo-full: $(RUNTIME_STAMP)
+	@if $(HAS_ROCKSDB); then $(MAKE) --no-print-directory build; fi
 	$(BIN)/multiraft demo $(ARGS)
 
 # $(call RUN,workers,markers). tests/README.md explains the markers.
@@ -154,8 +156,8 @@ $(RUNTIME_STAMP): pyproject.toml constraints.txt .python-version
 		echo "'$(PYTHON) -m venv' failed; on Debian and Ubuntu it is in the package python3-venv." >&2; exit 1; }
 	@$(PIP) setuptools cython
 	@$(INSTALL) .
-	@$(BIN)/python -c 'import rocksdict' 2>/dev/null || echo "$$($(BIN)/python -V) has no RocksDB, so the demo and" \
-		"many tests will fail. For those:  make clean; make PYTHON=/path/to/python$(PYTHON_VERSION)" >&2
+	@$(HAS_ROCKSDB) || echo "$$($(BIN)/python -V) has no RocksDB, which only the built-in database and store need." \
+		"For those:  make clean; make PYTHON=/path/to/python$(PYTHON_VERSION)" >&2
 	@touch $@
 
 $(STAMP): $(RUNTIME_STAMP)
