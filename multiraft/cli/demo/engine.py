@@ -73,8 +73,7 @@ async def run_demo(groups: int, seconds: float, data_dir: str | None) -> None:
         # So the last host proposes nothing, as its ledger would die with it. The others write to its groups.
         faults=Faults(kill_at=seconds / 2),
     )
-    first = {"mode": plan.mode, "payload": plan.payload, "settings": plan.settings}
-    async with open_hosts(data_dir, HOST_PROGRAM, **first) as hosts:
+    async with open_hosts(data_dir, HOST_PROGRAM, mode=plan.mode, payload=0, settings=plan.settings) as hosts:
         build = "compiled" if COMPILED else "as pure Python"
         print(f"{count(groups, 'Raft group')} on {HOSTS} hosts, {build}.")
         print("Each host is a process with real sockets, and one log on disk for its groups.\n", flush=True)
