@@ -1,21 +1,72 @@
-"""On real sockets, small messages and calls pass the backlogs of others."""
+"""On real sockets, small messages and calls pass the backlogs of others, and no delay slows a lane."""
 
+import socket
+import sys
 from contextlib import suppress
+from math import inf
 
 import attrs
 import pytest
 import trio
 import trio.testing
+import trustme
 
 from multiraft import MultiraftError
 from multiraft.engine.groups.later import Later
 from multiraft.engine.host import calls
 from multiraft.engine.peers.peer import Peer
+from multiraft.transport.lane_writer import UNSENT_BYTES_MIN
+from multiraft.transport.tls import load_tls
+from tests.transport.certificates import make_files
 from tests.transport.helpers import BULK, QUICK, Recorder, append, beat, hello, open_lane, serve
 from tests.transport.proxy import open_proxy, proxied
 
 pytestmark = pytest.mark.slow
 MIB = 1 << 20
+TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else 0x201)
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+async def test_a_socket_holds_as_many_unsent_bytes_as_it_has_lately_taken(tmp_path, monkeypatch, is_secure):
+    async def send(count, size):
+        total = b.count(BULK) + count
+        assert all(one.send(two.address, BULK, [append(1, [bytes(size)])]) for _ in range(count))
+        await b.until(lambda r: r.count(BULK) == total, within_s=60)
+
+    async def limit_after(count, size):
+        """The messages leave within one period, however slow the machine is."""
+        writer._taken_bytes, writer._adjust_at = 0, inf
+        await send(count, size)
+        writer._adjust_at = 0.0
+        await send(1, 1)
+        return limit()
+
+    def limit():
+        return writer._socket.getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT)
+
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)  # as some builds of Python lack it
+    a, b, tls = Recorder(), Recorder(), load_tls(make_files(tmp_path, trustme.CA())) if is_secure else None
+    async with serve(hello(1), a, tls=tls) as one, serve(hello(2), b, tls=tls) as two:
+        await open_lane(one, a, two.address, BULK)
+        await send(1, 1)
+        writer = one._links[two.address, BULK]._writer
+        assert limit() == UNSENT_BYTES_MIN
+        assert 3_000_000 < await limit_after(3, 1_000_000) < 3_010_000
+        assert 500_000 < await limit_after(50, 10_000) < 510_000
+        assert await limit_after(1, 1000) == UNSENT_BYTES_MIN
+
+
+async def test_a_lane_sends_megabytes_ahead_however_long_the_delay_has_become():
+    """So its rate stays when the delay varies or rises: it waits for no word from the other side."""
+    a, b = Recorder(), Recorder()
+    async with serve(hello(1), a) as one, serve(hello(2), b) as two, open_proxy(two.address, 0.001) as proxy:
+        await open_lane(one, a, proxy.address, BULK)
+        assert one.send(proxy.address, BULK, [beat(1)])
+        await b.until(lambda r: r.count(BULK) == 1)
+        proxy.delay_s = 3600
+        assert all(one.send(proxy.address, BULK, [append(group, [bytes(100_000)])]) for group in range(30))
+        await b.until(lambda _: proxy.bytes_in > 3_000_000, within_s=60)
+        assert b.count(BULK) == 1
 
 
 @pytest.mark.parametrize("size", [100_000, 8 * MIB])
