@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from multiraft.records import Record
@@ -33,6 +33,9 @@ class ProposeMany(Message, method="propose_many"):
 
     def _key(self) -> bytes:
         return self.pairs[0][0]
+
+    def machine_keys(self) -> Iterable[bytes]:
+        return (key for key, _ in self.pairs)
 
 
 class Query(_AtKey, method="query"):
@@ -67,6 +70,9 @@ class CreateRange(Message, method="create_range"):
 class DropRange(Message, method="drop_range"):
     start: bytes
     force: bool
+
+    def machine_keys(self) -> Iterable[bytes]:
+        return (self.start,)
 
 
 class OpenExport(_AtKey, method="export"): ...

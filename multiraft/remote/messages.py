@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, TypedDict
 
 from multiraft.records import Record
@@ -41,6 +41,11 @@ class Message(Record):
         except (LookupError, TypeError, ValueError):
             return None
         return key if isinstance(key, bytes) else None
+
+    def machine_keys(self) -> Iterable[bytes]:
+        """The keys for whose state machines it may have to wait. Only for a request that this client made."""
+        key = self.routing_key()
+        return () if key is None else (key,)
 
     def _key(self) -> object:
         return None
@@ -103,6 +108,7 @@ class Hello(TypedDict, total=False):
     withdraws: bool
     peeks: bool
     working: bool
+    at_work: list[tuple[bytes, bytes | None]] | None
     occupied: list[tuple[bytes, bytes | None]] | None
 
 

@@ -54,6 +54,12 @@ def delay(service, monkeypatch, seconds_for):
     monkeypatch.setattr(service, "start", lambda *_: False)  # only a task can sleep
 
 
+def work(service, monkeypatch, seconds_for):
+    """As `delay`, and the host says that its machines are at work."""
+    delay(service, monkeypatch, seconds_for)
+    monkeypatch.setattr(service, "_at_work", lambda: [(b"", None)])
+
+
 @WAYS
 @simulated
 async def test_a_proposal_outlasts_silence_that_new_calls_avoid(fleet, monkeypatch, is_hinted):
@@ -88,21 +94,6 @@ async def test_a_proposal_waits_for_the_timeout_or_its_connection(
         assert seconds - 0.1 < trio.current_time() - began < seconds + 1
 
 
-@WAYS
-@pytest.mark.parametrize("key", [None, "once"])
-@simulated
-async def test_a_call_waits_while_its_host_works_on_it(fleet, monkeypatch, is_hinted, key):
-    def seconds_for(request):
-        calls.append(request)
-        return 95 * isinstance(request, requests.Propose)
-
-    async with journal(fleet, monkeypatch, is_hinted) as (cluster, network, leader):
-        calls = []
-        delay(network.service(leader), monkeypatch, seconds_for)
-        assert await cluster.propose(b"k", b"long", idempotency_key=key) == b"long"
-        assert sum(isinstance(each, requests.Propose) for each in calls) == 1
-
-
 @pytest.mark.parametrize(
     ("occupied", "seconds"), [(None, 30), ([], 0), ([(b"a", b"b")], 0), ([(b"a", None)], 30)]
 )
@@ -110,7 +101,7 @@ async def test_a_call_waits_while_its_host_works_on_it(fleet, monkeypatch, is_hi
 async def test_a_query_that_a_working_host_keeps_is_copied_to_another(fleet, monkeypatch, occupied, seconds):
     async with journal(fleet, monkeypatch, False) as (cluster, network, leader):
         monkeypatch.setattr(service := network.service(leader), "_occupied", lambda: occupied)
-        delay(service, monkeypatch, lambda each: 500 * isinstance(each, requests.Query))
+        work(service, monkeypatch, lambda each: 500 * isinstance(each, requests.Query))
         began = trio.current_time()
         assert await cluster.query(b"k", 0) == [b"first"]
         assert seconds < trio.current_time() - began < seconds + 6
@@ -128,7 +119,7 @@ async def test_the_refusal_of_a_copy_leaves_the_first_proposal_in_doubt(fleet, m
 
     async with journal(fleet, monkeypatch, False) as (cluster, network, leader):
         (other,) = (each for each in fleet.hosts if each is not leader)
-        delay(network.service(leader), monkeypatch, lambda each: 500 * isinstance(each, requests.Propose))
+        work(network.service(leader), monkeypatch, lambda each: 500 * isinstance(each, requests.Propose))
         delay(network.service(other), monkeypatch, refuse)
         with pytest.raises(raised):
             await cluster.propose(b"k", b"long", idempotency_key="once")
@@ -137,7 +128,7 @@ async def test_the_refusal_of_a_copy_leaves_the_first_proposal_in_doubt(fleet, m
 @simulated
 async def test_a_host_that_freezes_during_a_long_call_is_given_up_as_any_other(fleet, monkeypatch):
     async with journal(fleet, monkeypatch, False) as (cluster, network, leader):
-        delay(network.service(leader), monkeypatch, lambda each: 500 * isinstance(each, requests.Propose))
+        work(network.service(leader), monkeypatch, lambda each: 500 * isinstance(each, requests.Propose))
         fleet.world.after(60, lambda: network.held.setdefault(leader, []))
         began = trio.current_time()
         with pytest.raises(OutcomeUnknown):

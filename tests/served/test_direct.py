@@ -9,7 +9,7 @@ import trio
 from multiraft import Abort, NoSuchRange, OutcomeUnknown
 from multiraft.cluster import connect_cluster
 from multiraft.cluster.machine import answers
-from multiraft.cluster.requests import Query
+from multiraft.cluster.requests import Propose, ProposeMany, Query, QueryPart
 from multiraft.cluster.routing.direct import DirectProposal
 from multiraft.config import HostConfig
 from multiraft.engine.groups.machine_pool import SlowTurns
@@ -18,7 +18,7 @@ from multiraft.kv.config import ServeConfig
 from multiraft.kv.machines import open_machines
 from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.served.connection import Connection
-from multiraft.served.service import MACHINE_REQUESTS, ClusterService
+from multiraft.served.service import ClusterService
 from tests.api.programs import until
 from tests.served.machines import Tally
 
@@ -56,7 +56,7 @@ async def served(folder, machines, monkeypatch, *, is_direct=True):
     tasks, services, run, start = [], [], ClusterService.run, ClusterService.start
 
     def counted(service, request, *more, **options):
-        tasks.extend([request] * isinstance(request, MACHINE_REQUESTS))
+        tasks.extend([request] * isinstance(request, (Propose, ProposeMany, Query, QueryPart)))
         services.append(service)
         return run(service, request, *more, **options)
 
@@ -73,7 +73,6 @@ async def served(folder, machines, monkeypatch, *, is_direct=True):
             tasks.clear()
             yield client, services[0], tasks
             await until(lambda: not services[0]._running)
-            assert not services[0]._began
 
 
 async def outcomes_of_the_script(client):
@@ -168,16 +167,17 @@ async def test_a_caller_that_leaves_ends_its_call(tmp_path, monkeypatch, is_dire
     monkeypatch.setattr(Odd, "blocking", True)
     monkeypatch.setattr(Odd, "gate", threading.Event())
     async with served(tmp_path, Odd, monkeypatch, is_direct=is_direct) as (client, service, _):
+        guard = service._host._scheduler.guard
         async with connect_cluster([service._host.upper.http_address]) as other:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(other.query, b"a", "wait")
-                await until(lambda: service._began)
+                await until(lambda: service._running and guard.running)
                 if leaves == "the connection":
                     monkeypatch.setattr(Connection, "_withdraw", lambda *_: None)
                 nursery.cancel_scope.cancel()
             if leaves == "the call":
-                await until(lambda: not service._began)
-        await until(lambda: not service._began)
+                await until(lambda: not service._running)
+        await until(lambda: not service._running)
         Odd.gate.set()
         assert await client.query(b"a", b"a") == 0
 

@@ -27,6 +27,7 @@ from multiraft.cluster.routing.wire import (
     decode,
     failure_of,
     full_of,
+    group_of,
     is_elsewhere,
     plain,
 )
@@ -80,6 +81,7 @@ class Router(Routes):
         self._where_timeout = Backoff(WHERE_S, WHERE_S_MAX)
         host.upper.attach_router(self._keys_taken, self._replaced, self._vacant, self._dropped_keys)
         host.upper.attach_table(self._listed_keys, self._other_keys)
+        host.upper.engine.attach_call_groups(CALL, group_of)
         host.answer(WHERE, self._where)
 
     async def _keys_taken(self, group: GroupId) -> Mapping[GroupId, KeyRange]:

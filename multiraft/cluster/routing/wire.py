@@ -22,6 +22,7 @@ from multiraft.errors import (
     StateMachineFailed,
     StorageFull,
 )
+from multiraft.types import GroupId
 
 VALUE, ELSEWHERE, ERROR = range(3)
 
@@ -73,6 +74,14 @@ def owner_of(body: bytes) -> bytes:
         return body[1:key] + body[verb : verb + 1 + (body[verb] & 31)]
     except IndexError:
         return b""
+
+
+def group_of(owner: bytes) -> GroupId | None:
+    """The group in a result of `owner_of`. None: the body was malformed."""
+    if not owner:
+        return None
+    size = _HEAD_BYTES[owner[0] & 31]
+    return int.from_bytes(owner[1 : 1 + size]) if size else owner[0]
 
 
 def plain(value: object) -> Any:

@@ -6,7 +6,7 @@ Calls are registered with their group and hook while they run, so that status ca
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from threading import current_thread, get_ident, main_thread
 from typing import Final, TypeVar, TypeVarTuple
@@ -87,6 +87,8 @@ class Guard:
 
     Attributes:
         running: The calls in worker threads.
+        queued: The groups of queries, splits and merges that wait for a worker or are in one, by any object
+            that stands for them. Whoever adds an item removes it.
         timed: The host's thread was held up lately. Otherwise its most frequent calls need only `caught`.
     """
 
@@ -95,6 +97,7 @@ class Guard:
         self._thread = get_ident()
         self.timed, self._ticked_at, self._timed_until = False, inf, -inf
         self.running: dict[Call, None] = {}
+        self.queued: dict[object, Iterable[GroupId]] = {}
         self._notes: dict[tuple[GroupId, str], tuple[str, float]] = {}
         """Texts and their expiry times, the oldest first."""
 

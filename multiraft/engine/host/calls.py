@@ -40,6 +40,7 @@ from multiraft.errors import (
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.runtime.shares import Limiter
+from multiraft.types import GroupId
 
 CALL: Final = "call"
 ANSWER: Final = "call-answer"
@@ -48,6 +49,9 @@ LOOK: Final = "call-look"
 
 ANSWERED, FAILED, REFUSED, AT_WORK, UNKNOWN = range(5)
 """What an answer says. REFUSED: nothing was done. UNKNOWN: the answer was lost, or is on its way."""
+NO_MACHINE: Final = b"\0"
+"""The body of an AT_WORK for a group whose state machine is not what the call waits for (machine_work.py).
+A host of 0.7 never says so, and its calls count as being worked on."""
 
 CALLS_MAX: Final = 4096
 """Calls of this host that may be under way; further ones wait. This host works on as many calls of others,
@@ -166,6 +170,10 @@ class Calls:
         self._handlers: dict[str, Handler] = {}
         self._owners: dict[str, Owner] = {}
         """By name. All calls of any other name have one owner."""
+        self.groups_of: dict[str, Callable[[Any], GroupId | None]] = {}
+        """For names whose calls go to a group: tells the group from what the name's `Owner` returns."""
+        self._in_machines: dict[_Call, GroupId] = {}
+        """Those of this host's calls whose group was at work at their last look."""
         self._places = Limiter(CALLS_MAX, reserve=CALLS_MAX // RESERVE_PART)
         self._work_places = Limiter(CALLS_MAX, reserve=CALLS_MAX // RESERVE_PART)
         """Divided here too: a caller that gives up frees its own place, but not this one."""
@@ -286,6 +294,17 @@ class Calls:
         owner = self._owners.get(name)
         return name if owner is None else (name, owner(body))
 
+    def _group(self, owner: Hashable) -> GroupId | None:
+        """The group that this owner's calls are for, if any."""
+        match owner:
+            case (str(name), within) if name in self.groups_of:
+                return self.groups_of[name](within)
+        return None
+
+    def groups_at_work(self) -> set[GroupId]:
+        """The groups whose state machines on other hosts keep calls of this host waiting."""
+        return {*self._in_machines.values()}
+
     def _load(self, address: str, name: str, owner: Hashable, body: bytes) -> tuple[Hashable, int] | None:
         counts = len(body) > SMALL_BYTES and name in self._owners
         return ((address, owner), len(body)) if counts else None
@@ -321,6 +340,7 @@ class Calls:
         """The call has its outcome, or nobody waits for that any more. Only the first time counts."""
         if self._calls.pop(call.number, None) is not None:
             self._places.give_back(call.share)
+            self._in_machines.pop(call, None)
             self._unload(call)
 
     async def _call_own(self, name: str, body: bytes) -> bytes:
@@ -534,9 +554,15 @@ class Calls:
     def _looked_for(self, peer: Hello, body: bytes) -> None:
         self._mute.discard(peer.address)
         row = _row(body, (int,))
-        if row is not None:
-            at_work = (peer.host_id, row[0]) in self._at_work
-            self._tell(peer, row[0], AT_WORK if at_work else UNKNOWN)
+        if row is None:
+            return
+        if (found := self._at_work.get((peer.host_id, row[0]))) is None:
+            self._tell(peer, row[0], UNKNOWN)
+            return
+        _, owner = found
+        group = self._group(owner)
+        is_idle = group is not None and group not in self._scheduler.machine_work.groups
+        self._tell(peer, row[0], AT_WORK, NO_MACHINE if is_idle else b"")
 
     def _answered(self, peer: Hello, body: bytes) -> None:
         self._mute.discard(peer.address)
@@ -549,6 +575,10 @@ class Calls:
             self._pending.resolve(call, answer)
         elif kind == AT_WORK:
             call.looks = 0
+            if answer != NO_MACHINE and (group := self._group(call.owner)) is not None:
+                self._in_machines[call] = group
+            else:
+                self._in_machines.pop(call, None)
         elif kind == REFUSED:
             self._pending.fail(call, HostUnreachable(f"{call.address}: {answer.decode(errors='replace')}"))
         elif kind == FAILED:

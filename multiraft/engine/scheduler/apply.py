@@ -137,6 +137,10 @@ class Applier:
             if group.failed is None and not (group.result_bytes > LARGE_RESULT_BYTES and group.proposals)
         ]
 
+    def backlogged(self) -> list[Group]:
+        """Implements `Feeder`."""
+        return [*self.inline, *self.blocking, *self._in_workers, *self._committed.awaited]
+
     def tick(self) -> None:
         """Try the groups that wait for clients again. Now and then one goes on: a client may never read."""
         held, self._held = self._held, {}
@@ -486,11 +490,18 @@ class Applier:
             turn.carry_out(access.batch)
             then(turn)
             return
+        queued = self._host.guard.queued
+        queued[id(turn)] = (turn.group.id,)
+
+        def done(_: AnyTurn) -> None:
+            del queued[id(turn)]
+            then(turn)
+
         if self._host.pool.takes(turn.group.machine):
-            self._host.pool.submit(turn.machines, partial(turn.carry_out, nullcontext), lambda *_: then(turn))
+            self._host.pool.submit(turn.machines, partial(turn.carry_out, nullcontext), lambda *_: done(turn))
             return
         access.busy = True
-        self._executor.submit(partial(turn.carry_out, access.batch), partial(self._carried_out, turn, then))
+        self._executor.submit(partial(turn.carry_out, access.batch), partial(self._carried_out, turn, done))
 
     def _carried_out(
         self, turn: AnyTurn, then: Callable[[AnyTurn], None], _: None, __: BaseException | None

@@ -43,7 +43,7 @@ cdef class Scheduler(HostState):
     cdef public object _roll_call
     cdef public object _store, pass_cpu, _ticker, _beat_timer, _tick_after, shrinker, _stopped
     cdef public object machine_access, _greetings, _routes, _bindings, questions, clocks, stalls, _balance
-    cdef public object slowness, _catch_up, probation
+    cdef public object slowness, _catch_up, probation, machine_work
     cdef public object elections, joining, _removals, _staging, splits, _conf_changes, _snapshots, upgraded
     cdef public object _installer, _snapshot_sender, arrears
 

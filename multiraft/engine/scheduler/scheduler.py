@@ -32,6 +32,7 @@ from multiraft.engine.liveness.beat_timer import BeatTimer
 from multiraft.engine.liveness.elections import Elections
 from multiraft.engine.liveness.heartbeats import Heartbeats
 from multiraft.engine.liveness.leader_balance import LeaderBalance, first_voter
+from multiraft.engine.liveness.machine_work import MachineWork
 from multiraft.engine.liveness.probation import Probation
 from multiraft.engine.liveness.pulses import Pulses
 from multiraft.engine.liveness.quiescence import Quiescence
@@ -174,6 +175,7 @@ class Scheduler(HostState):
         requests = self._requests = Requests(
             self, sender, fast_path, splits, staging, questions, results, elections, own
         )
+        self.machine_work = MachineWork(self, self.stalls.hung, self._applier, requests)
         self._ready = ReadyHandler(
             self, ticker, log, committed, sender, routes, attachments, steps, elections, balance, staging,
             snapshot_sender, installer, fast_path, requests,
@@ -471,6 +473,7 @@ class Scheduler(HostState):
             self.upgraded.look()
         self.guard.tick(now)
         self.stalls.tick(now)
+        self.machine_work.tick(now)
         self.slowness.tick(now)
 
     def _collect_segments(self) -> None:
