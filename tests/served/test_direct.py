@@ -16,6 +16,8 @@ from multiraft.engine.groups.machine_pool import SlowTurns
 from multiraft.errors import ProposalDropped
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.machines import open_machines
+from multiraft.remote.failures import Failed
+from multiraft.remote.link import CALLS, Request
 from multiraft.runtime.asker import ASKER, Interrupted
 from multiraft.served.connection import Connection
 from multiraft.served.service import ClusterService
@@ -143,7 +145,13 @@ async def test_an_applied_proposal_with_a_key_is_never_called_not_applied(tmp_pa
     with pytest.MonkeyPatch.context() as patch:
         async with served(tmp_path, Odd, patch) as (client, service, _):
             monkeypatch.setattr(DirectProposal, "_step", lose_the_result)
-            # The client repeats the call after OutcomeUnknown, and would raise NoSuchRange.
+            if then != "repeated":
+                # One attempt: the client's repeat would get the result, whatever the host had said.
+                once = Request(Propose(b"a", b"", b"once"), CALLS, 60)
+                with pytest.raises(Failed) as raised:
+                    await client._hosts().link().call(once)
+                assert isinstance(raised.value.error, OutcomeUnknown)
+                assert raised.value.is_unknown
             assert (await client.propose(b"a", b"", idempotency_key="once"))[0] == 1
             assert await client.query(b"a", b"a") == 1
 
