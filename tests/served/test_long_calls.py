@@ -176,7 +176,7 @@ async def test_a_long_call_returns_its_result(fleet, monkeypatch, path, threads)
         assert await cluster.propose_many([(b"a", b"0"), (b"z", b"20")]) == [0, 20]
         assert await cluster.query(b"a", 20) == 20
         assert holder.long_calls.count("apply") == 3
-        await trio.sleep(1)
+        await trio.sleep(21)  # for a copy of the query
         assert not any(network.service(each)._at_work() for each in fleet.hosts)
 
 

@@ -490,18 +490,17 @@ class Applier:
             turn.carry_out(access.batch)
             then(turn)
             return
-        queued = self._host.guard.queued
-        queued[id(turn)] = (turn.group.id,)
-
-        def done(_: AnyTurn) -> None:
-            del queued[id(turn)]
-            then(turn)
-
+        self._host.guard.queued[id(turn)] = (turn.group.id,)
+        then = partial(self._unqueue, then)
         if self._host.pool.takes(turn.group.machine):
-            self._host.pool.submit(turn.machines, partial(turn.carry_out, nullcontext), lambda *_: done(turn))
+            self._host.pool.submit(turn.machines, partial(turn.carry_out, nullcontext), lambda *_: then(turn))
             return
         access.busy = True
-        self._executor.submit(partial(turn.carry_out, access.batch), partial(self._carried_out, turn, done))
+        self._executor.submit(partial(turn.carry_out, access.batch), partial(self._carried_out, turn, then))
+
+    def _unqueue(self, then: Callable[[AnyTurn], None], turn: AnyTurn) -> None:
+        del self._host.guard.queued[id(turn)]
+        then(turn)
 
     def _carried_out(
         self, turn: AnyTurn, then: Callable[[AnyTurn], None], _: None, __: BaseException | None

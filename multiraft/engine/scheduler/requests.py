@@ -377,7 +377,7 @@ class Requests:
                 self._host.guard.call(group.id, hook, _answer_all, hook, own, answers)
 
         def done(_: None, __: BaseException | None) -> None:
-            del self._host.guard.queued[job]
+            del self._host.guard.queued[id(answers)]
             pending = self._host.pending_calls
             for waiter, value, error in answers:
                 if error is None:
@@ -385,7 +385,7 @@ class Requests:
                 else:
                     pending.fail(waiter, error)
 
-        self._host.guard.queued[job] = [group.id for group, _, _ in queries]
+        self._host.guard.queued[id(answers)] = [group.id for group, _, _ in queries]
         if pooled:
             self._host.pool.submit([queries[0][0].machine], job, done)
         else:
