@@ -21,8 +21,12 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served
 from multiraft.messages import Envelope, Hello, Lane, MessageType, has_entries
 from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.model.calls import ReadBody
+from multiraft.ranges.model.functions import GET
+from multiraft.ranges.requests.replica import READ_ONE, ReadOne
 from multiraft.storage.reserve import Reserve
 from multiraft.types import Member
+from multiraft.values import dumps
 from tests.kv.hosts import open_one, three_hosts, wait_ready
 
 pytestmark = pytest.mark.slow
@@ -102,7 +106,8 @@ async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
             monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder) == full else 1 << 40)
             while not (group.host.disk_spent and group.host.disk_full):  # noqa: ASYNC110 - with each tick
                 await trio.sleep(0.05)
-            asked = cbor2.dumps([1, None, "kv-read", [["get", b"b"]]])
+            read = ReadOne(b"b", dumps(ReadBody([(GET, b"b")], (), None).encode()), b"", False)
+            asked = cbor2.dumps([1, None, READ_ONE, read.encode()])
             with pytest.raises(Elsewhere):  # a host without a copy is sent on, too
                 decode(await first.host.call(last.host.address, router.CALL, asked))
             assert (await client.put("/kv/b", content="missed")).status_code == 204
