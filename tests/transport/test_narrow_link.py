@@ -69,6 +69,17 @@ async def test_a_lane_sends_megabytes_ahead_however_long_the_delay_has_become():
         assert b.count(BULK) == 1
 
 
+@pytest.mark.parametrize(("count", "size"), [(1, 1_000_000), (10, 100_000)])
+async def test_a_small_message_passes_a_megabyte_that_would_fit_the_outbox(count, size):
+    a, b = Recorder(), Recorder()
+    async with serve(hello(1), a) as one, serve(hello(2), b) as two:
+        await open_lane(one, a, two.address, BULK)
+        assert all(one.send(two.address, BULK, [append(1, [bytes(size)])]) for _ in range(count))
+        assert one.send(two.address, BULK, [beat(2)])
+        await b.until(lambda r: r.count(BULK) == count + 1, within_s=60)
+    assert [group for group, _, _ in b.messages(BULK)][-1] == 1
+
+
 @pytest.mark.parametrize("size", [100_000, 8 * MIB])
 async def test_a_small_message_passes_the_backlog_of_another_group(size):
     a, b = Recorder(), Recorder()
