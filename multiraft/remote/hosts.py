@@ -35,8 +35,9 @@ RECHECK_S: Final = 5.0
 WITNESSES: Final = 2
 """So many hinted hosts, and as many listed ones, are asked about a suspect. One of them may hang too."""
 READ_COPIES_MAX: Final = 2
-"""So many hosts may work on one overdue query. It may be the long call itself, and no entry is applied to a
-replica while that runs it. One further host is enough to get past a machine that hangs."""
+"""So many replicas may work on one overdue query. It may be the long call itself, and a replica applies no
+entry while it runs that. A second one is enough to get past a machine that hangs. Forwarded copies do not
+count, because they may all have gone to the same replica."""
 LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 """Another host may not have these, but waiting does not help."""
 
@@ -150,7 +151,7 @@ class Hosts:
                     raise first.error
                 asked = {each.host for each in copies}
                 host = next((each for each in self.remote.failover.hosts if each not in asked), None)
-                running = sum(not each.is_behind_others for each in waiting)
+                running = sum(each.occupies_replica for each in waiting)
                 has_room = not first.message.is_read or running < READ_COPIES_MAX
                 if host is not None and has_room and all(each.is_overdue for each in waiting):
                     copy = copies[spare := self._link_to(host)] = Request(

@@ -108,7 +108,7 @@ class Hello(TypedDict, total=False):
     withdraws: bool
     peeks: bool
     working: bool
-    at_work: list[tuple[bytes, bytes | None]] | None
+    at_work: list[tuple[bytes, bytes | None, bool]] | None
     occupied: list[tuple[bytes, bytes | None]] | None
 
 

@@ -57,7 +57,7 @@ def delay(service, monkeypatch, seconds_for):
 def work(service, monkeypatch, seconds_for):
     """As `delay`, and the host says that its machines are at work."""
     delay(service, monkeypatch, seconds_for)
-    monkeypatch.setattr(service, "_at_work", lambda: [(b"", None)])
+    monkeypatch.setattr(service, "_at_work", lambda: [(b"", None, True)])
 
 
 @WAYS

@@ -138,15 +138,22 @@ async def test_a_long_call_keeps_no_call_of_another_range_waiting_and_survives_i
         assert await cluster.propose(b"z", b"40") == 40
 
 
+@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize(
+    ("readers", "seconds", "stale"), [(1, 0.15, True), (8, 0.005, True), (4, 0.02, False)]
+)
 @simulated
-async def test_quick_queries_keep_no_proposal_of_their_range_waiting(fleet, monkeypatch):
+async def test_quick_queries_keep_no_proposal_of_their_range_waiting(
+    fleet, monkeypatch, blocking, readers, seconds, stale
+):
     async def read():
         while True:
-            await cluster.query(b"a", 0.15, stale=True)
-            await trio.sleep(0.15)
+            await outcome_of(cluster.query(b"a", seconds, stale=stale))
 
+    monkeypatch.setattr(Toil, "blocking", blocking)
     async with without_a_majority(fleet, monkeypatch, "local") as cluster, trio.open_nursery() as nursery:
-        nursery.start_soon(read)
+        for _ in range(readers):
+            nursery.start_soon(read)
         with trio.fail_after(ENDS_S), pytest.raises(OutcomeUnknown):
             await cluster.propose(b"a", b"0")
         nursery.cancel_scope.cancel()
@@ -236,6 +243,24 @@ async def test_a_long_query_leaves_one_replica_free(fleet, monkeypatch):
     async with connected(fleet, monkeypatch, hosts) as (cluster, _):
         assert await cluster.query(b"a", 40) == 40
         assert sorted(len(each.long_calls) for each in hosts) == [0, 1, 1]
+
+
+@pytest.mark.parametrize("forwarders", [1, 2])
+@simulated
+async def test_a_query_gets_past_a_hung_replica_that_other_hosts_forward_it_to(
+    fleet, monkeypatch, forwarders
+):
+    hosts = await fleet.start(5, [b"z"], kind=ToilingHost)
+    await fleet.place(1, *hosts[:3])
+    leader = next(each for each in hosts[:3] if each.node.host.group(1) in each.scheduler.leading)
+    listed = [leader, *hosts[3:]][forwarders - 1 :][:2] + [each for each in hosts[:3] if each is not leader]
+    async with connected(fleet, monkeypatch, listed) as (cluster, _):
+        for each in hosts[3:]:  # so that they know the leader
+            await each.server.cluster.propose(b"a", b"0")
+        spend = leader.spend
+        leader.spend = lambda seconds: spend(1000 * seconds)
+        with trio.fail_after(2 * ENDS_S):
+            assert await cluster.query(b"a", 1.01) == 1.01
 
 
 # --- hosts that do not say which ranges are at work -------------------------------------------------

@@ -87,8 +87,8 @@ class Guard:
 
     Attributes:
         running: The calls in worker threads.
-        queued: The groups of queries, splits and merges that wait for a worker or are in one, by any object
-            that stands for them. Whoever adds an item removes it.
+        queued: The groups of queries, splits and merges that wait for a worker or are in one, by an object
+            that stands for that one job. Whoever adds an item removes it.
         timed: The host's thread was held up lately. Otherwise its most frequent calls need only `caught`.
     """
 

@@ -137,9 +137,10 @@ class Applier:
             if group.failed is None and not (group.result_bytes > LARGE_RESULT_BYTES and group.proposals)
         ]
 
-    def backlogged(self) -> list[Group]:
-        """Implements `Feeder`."""
-        return [*self.inline, *self.blocking, *self._in_workers, *self._committed.awaited]
+    def backlog(self) -> list[tuple[object, int]]:
+        """Implements `Feeder`. All entries of a group are one piece of work."""
+        groups = [*self.inline, *self.blocking, *self._in_workers, *self._committed.awaited]
+        return [(group, group.id) for group in groups]
 
     def tick(self) -> None:
         """Try the groups that wait for clients again. Now and then one goes on: a client may never read."""
@@ -490,16 +491,17 @@ class Applier:
             turn.carry_out(access.batch)
             then(turn)
             return
-        self._host.guard.queued[id(turn)] = (turn.group.id,)
-        then = partial(self._unqueue, then)
+        token = object()
+        self._host.guard.queued[token] = (turn.group.id,)
+        then = partial(self._unqueue, token, then)
         if self._host.pool.takes(turn.group.machine):
             self._host.pool.submit(turn.machines, partial(turn.carry_out, nullcontext), lambda *_: then(turn))
             return
         access.busy = True
         self._executor.submit(partial(turn.carry_out, access.batch), partial(self._carried_out, turn, then))
 
-    def _unqueue(self, then: Callable[[AnyTurn], None], turn: AnyTurn) -> None:
-        del self._host.guard.queued[id(turn)]
+    def _unqueue(self, token: object, then: Callable[[AnyTurn], None], turn: AnyTurn) -> None:
+        del self._host.guard.queued[token]
         then(turn)
 
     def _carried_out(

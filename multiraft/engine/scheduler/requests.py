@@ -323,9 +323,9 @@ class Requests:
         self._host.pending_calls[waiter] = True
         self._host.need_pass()
 
-    def backlogged(self) -> list[Group]:
+    def backlog(self) -> list[tuple[object, int]]:
         """Implements `Feeder`. Queries for workers are in `Guard.queued`."""
-        return [*self.deferred]
+        return [(waiter, group.id) for group, queue in self.deferred.items() for _, waiter in queue]
 
     def answer_deferred(self, deadline: float) -> None:
         """Answer queries in this thread until `deadline`, and at least one. Groups take turns."""
@@ -377,7 +377,7 @@ class Requests:
                 self._host.guard.call(group.id, hook, _answer_all, hook, own, answers)
 
         def done(_: None, __: BaseException | None) -> None:
-            del self._host.guard.queued[id(answers)]
+            del self._host.guard.queued[job]
             pending = self._host.pending_calls
             for waiter, value, error in answers:
                 if error is None:
@@ -385,7 +385,7 @@ class Requests:
                 else:
                     pending.fail(waiter, error)
 
-        self._host.guard.queued[id(answers)] = [group.id for group, _, _ in queries]
+        self._host.guard.queued[job] = [group.id for group, _, _ in queries]
         if pooled:
             self._host.pool.submit([queries[0][0].machine], job, done)
         else:

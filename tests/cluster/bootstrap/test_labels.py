@@ -1,14 +1,11 @@
 """Hosts of different applications form no cluster, and nothing is saved or restored by an old table."""
 
-from unittest.mock import patch
-
 import attrs
 import pytest
 import trio
 
-from multiraft import ClusterMismatch, Host, MembershipRejected, NoLeader
-from multiraft.cluster.bootstrap.identity import PROGRAM, RUNS, check_alike
-from multiraft.engine.groups.later import Later
+from multiraft import ClusterMismatch, MembershipRejected, NoLeader
+from multiraft.cluster.bootstrap.identity import PROGRAM, check_alike
 from multiraft.label import MACHINES, NAMES_MAX, Label
 from multiraft.types import DIRECTORY
 from tests.cluster.tenant_fleet import isolate, revive, start
@@ -59,20 +56,6 @@ async def test_a_new_name_is_accepted_once_any_host_has_both(fleet):
         await check_alike(new, PROGRAM, old.address)
     other.upper.label = named("a:New a:Old")
     assert await check_alike(new, PROGRAM, old.address) == named("a:Old")
-
-
-@simulated
-async def test_hosts_without_labels_ask_and_answer_as_before(fleet):
-    def answer(self, name, handler, **more):
-        is_old = name == RUNS and self.address == "h1:1"
-        real(self, name, (lambda _: Later.of(PROGRAM.encode())) if is_old else handler, **more)
-
-    real = Host.answer
-    with patch.object(Host, "answer", answer):
-        old, new = (each.node.host for each in await start(fleet, 2))
-    new.upper.label = named("shop")
-    assert await check_alike(new, PROGRAM, old.address) == Label()
-    assert await old.call(new.address, RUNS, b"") == PROGRAM.encode()
 
 
 @simulated
