@@ -71,6 +71,25 @@ async def test_a_new_group_does_not_hide_that_the_others_are_old(tmp_path):
             assert await cli("backup", tmp_path / "backup", "--host", host.http_address) == status
 
 
+async def test_a_per_group_run_adds_no_new_range_to_a_whole_backup(tmp_path):
+    settings = ClusterConfig(host=host_config(tmp_path / "a"), ranges="explicit")
+    async with open_cluster(settings, Tally) as cluster:
+        backup = partial(cli, "backup", tmp_path / "backup", "--host", cluster.host.http_address)
+        await cluster.create_range(b"a", b"b")
+        assert await backup() == 0
+        await cluster.create_range(b"b", b"c")
+        assert await backup("--per-group") == 1
+
+
+async def test_a_run_with_nothing_to_add_confirms_a_backup_that_was_not_known_to_be_complete(tmp_path):
+    backup = partial(cli, "backup", folder := tmp_path / "backup")
+    async with hosts_of("per-group", tmp_path, "a") as (a,):
+        assert await backup(*a) == 0
+        sources = folder / "sources.json"
+        sources.write_text(sources.read_text().replace("true", "false"))  # as after the status 3
+        assert [await backup(*a) for _ in range(2)] == [0, 1]
+
+
 def test_format_1_of_the_sources(tmp_path):
     file, text = tmp_path / "sources.json", '{"format": 1, "hosts": {"a:1": "c/7/"}, "complete": true}'
     add_source(tmp_path, "a:1", "c/7/", complete=True)
