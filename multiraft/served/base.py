@@ -17,7 +17,7 @@ from multiraft.cluster.routing.batching import Waiter
 from multiraft.engine.groups.admission import Ticket
 from multiraft.errors import HostClosed, HostUnreachable, MultiraftError
 from multiraft.protocols import OLDEST_RELEASE, RELEASE
-from multiraft.records import Decoder
+from multiraft.records import UNKNOWN_REQUEST, Decoder
 from multiraft.remote import wire
 from multiraft.remote.messages import (
     AskForHints,
@@ -109,6 +109,8 @@ class BaseService(ABC):
         try:
             return (decoder or self.decoder).decode(array), size
         except TypeError as error:
+            if str(error) != UNKNOWN_REQUEST:  # the method is known
+                raise
             raise TypeError(f"{error}. {OLDER_CLIENTS}") from None
 
     async def decode(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from multiraft import MultiraftError
+from multiraft.engine.peers.upgraded import Upgraded
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.upkeep import due_items, expiry, repacking
@@ -320,3 +321,18 @@ async def test_frequent_splits_keep_no_change_beyond_its_time(fleet):
         await split_and_merge(db, KEYS[5])
         await trio.sleep(7)
     assert {key for _, key, change in histories(db)[0].read(b"", None, 0) if change} == {KEYS[20]}
+
+
+@simulated
+async def test_nothing_is_repacked_until_a_peer_has_accepted_the_host(fleet, monkeypatch):
+    (host,) = await fleet.start(1)
+    db = host.server
+    await start_feed(db)
+    with monkeypatch.context() as patch:
+        patch.setattr(Upgraded, "is_accepted", lambda _: False)
+        await db.put(KEYS[0], b"")
+        await split_and_merge(db, KEYS[5])
+        await trio.sleep(5)
+        assert len(histories(db)[0].segments) == 2
+    await trio.sleep(2)
+    assert len(histories(db)[0].segments) == 1

@@ -156,7 +156,7 @@ class Scheduler(HostState):
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
         self.upgraded = Upgraded(self, routes, questions, environment.upgrade_note)
-        snapshots = Snapshots(self, files, committed, access, log, splits, store, questions)
+        snapshots = Snapshots(self, files, committed, access, log, splits, store, questions, self.upgraded)
         self._snapshots = snapshots
         self.shrinker = LogShrinker(self, store, snapshots)
         installer = self._installer = Installer(

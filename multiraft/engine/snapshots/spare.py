@@ -5,7 +5,7 @@ and the log shows that it lacks nothing up to the snapshot point.
 
 A machine's `applied_index` is that of its last proposal, but a received snapshot may end with entries of
 Raft's own, which the log here never had. Then the group's metadata says so in its place
-(`GroupMeta.restored`).
+(`GroupMeta.restored`). That waits until a peer has accepted this host: see `Upgraded.is_accepted`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Final
 import attrs
 
 from multiraft.engine.groups.group import Group
+from multiraft.engine.peers.upgraded import Upgraded
 from multiraft.engine.queues.log_batch import LogBatch
 from multiraft.engine.snapshots.files import KeptFiles, is_temporary
 from multiraft.engine.snapshots.standing import lacks_nothing
@@ -50,12 +51,14 @@ class SpareFiles:
         self,
         files: KeptFiles,
         log: LogBatch,
+        upgraded: Upgraded,
         is_busy: Callable[[Group], bool],
         sync: Callable[[Group], None],
     ) -> None:
         """`is_busy`: the group cannot be captured now. `sync`: has it synced, and `synced` called."""
         self._files = files
         self._log = log
+        self._upgraded = upgraded
         self._is_busy = is_busy
         self._sync = sync
         self._spare: dict[Group, _Spare] = {}
@@ -136,7 +139,7 @@ class SpareFiles:
             self.forget(group)
             group.snapshot_file = None
             self._files.drop(group, spare.file)
-        elif group.meta.restored != (spare.synced, point):
+        elif group.meta.restored != (spare.synced, point) and self._upgraded.is_accepted():
             group.meta = attrs.evolve(group.meta, restored=(spare.synced, point))
             group.host.call_soon(partial(self._record, group))
         elif group.applied > spare.captured:

@@ -38,6 +38,7 @@ from multiraft.engine.groups.proposals import Waiter
 from multiraft.engine.groups.tally import SLOW_ENTRY_S
 from multiraft.engine.membership.splits import Splits
 from multiraft.engine.peers.questions import Questions
+from multiraft.engine.peers.upgraded import Upgraded
 from multiraft.engine.queues.apply_job import Work
 from multiraft.engine.queues.background import THREADS_MAX, has_room
 from multiraft.engine.queues.committed import Committed
@@ -171,12 +172,13 @@ class Snapshots:
         splits: Splits,
         log_store: LogStore,
         questions: Questions,
+        upgraded: Upgraded,
     ) -> None:
         self._host = host
         self._splits = splits
         self.store = store
         self.files = KeptFiles(host, store, access.background)
-        self.spare = SpareFiles(self.files, log, self._is_unsettled, self._enqueue)
+        self.spare = SpareFiles(self.files, log, upgraded, self._is_unsettled, self._enqueue)
         self.sizes = StateSizes(host, access)
         self.lacked = LackedEntries(host, log_store, questions, self.sizes)
         self._committed = committed
