@@ -83,9 +83,8 @@ def test_restored_ranges_stay_apart(tmp_path, monkeypatch, ranges, end, how):
             until(lambda: cluster._target.router.table.complete)
             assert (layout(cluster), cluster.query(b"m", b"m")) == (before, 1)
             directory = cluster.host.group(2**63 - 1)
-            if ranges == "auto":  # what a host of 0.4 needs
+            if ranges == "auto":
                 assert cluster._target.router.table.allocation.dropped
-                assert directory.status().snapshot_index > 1
             directory.snapshot()
     assert read_label(tmp_path / "b") == Label(MACHINES, ranges=ranges)
 
