@@ -132,7 +132,7 @@ def place(cluster: Cluster, group: int) -> tuple[tuple[int, ...], str | None]:
 async def test_several_proposals_for_a_key_are_applied_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Wherever the group is, and however many they are; on a host of an earlier version, too."""
+    """Wherever the group is, and however many they are."""
     async with clusters(tmp_path, 2) as (first, second):
         await first.configure(paused=True)
         await first.move(1, [2])
@@ -143,8 +143,6 @@ async def test_several_proposals_for_a_key_are_applied_in_order(
         monkeypatch.setattr(verbs, "AT_ONCE", 7)
         monkeypatch.setattr(verbs, "AT_ONCE_BYTES", 15)
         assert await first.propose_many(many) == [*range(41, 61)]
-        del second.router.verbs["propose_many"]
-        assert await first.propose_many(many[:3]) == [61, 62, 63]
         with pytest.raises(TypeError, match="a key and data"):
             await first.propose_many([b"ab"])  # type: ignore[list-item]  # what is tested
 

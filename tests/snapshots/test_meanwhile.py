@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from multiraft.engine.host.upgrade_note import UpgradeFile
 from multiraft.storage.snapshots import SnapshotFiles
 from tests.scheduler.bench_host import Answer
 from tests.snapshots.follower import (
@@ -85,7 +84,6 @@ def test_a_sync_from_before_a_restore_does_not_free_the_received_file(
     follower = Follower(kind, machine_threads=threads)
     follower.append()
     follower.rest()
-    UpgradeFile(follower.host.files, "/data").write()  # or the file would stay for older releases
     follower.restart()
     follower.rest()
     host, machine = follower.host, follower.machine

@@ -123,8 +123,8 @@ async def test_an_old_state_never_answers_for_keys_that_another_group_has(
                 await other.host.restore_group(1, snapshot=file)
             with pytest.raises(MembershipRejected, match="manages the members of group 1"):
                 await other.host.create_group(1)  # nor does an empty one
-            del cluster.router.verbs[BARRIER]  # as on a host of an earlier version
-            with pytest.raises(MembershipRejected, match=r"group 1 may be at work: .* upgrade it first"):
+            del cluster.router.verbs[BARRIER]  # so that it answers with an error
+            with pytest.raises(MembershipRejected, match="group 1 may be at work"):
                 await other.host.restore_group(1, snapshot=file)
             with as_keeper():
                 await cluster.host.remove_group(1)
