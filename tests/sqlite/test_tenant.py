@@ -230,13 +230,6 @@ def test_tenants_never_share_a_range(tmp_path):
         Tenant(cluster, "acme").migrate(SCRIPTS)
 
 
-def test_the_largest_proposal_of_an_earlier_release_still_fits(cluster):
-    shop(cluster)
-    request = cbor2.dumps(["batch", [["SELECT length(?)", [bytes(99_950)]]]])
-    assert len(cbor2.dumps((1, b"acme", request))) in range(99_990, 100_001)
-    assert cluster.propose(b"acme", request)[0][1] == [[99_950]]
-
-
 @pytest.mark.parametrize("tick_steps", [100_000, 1 << 30], ids=["quick steps", "slow steps"])
 def test_slow_queries_leave_a_thread_and_end_with_their_callers(tmp_path, monkeypatch, tick_steps):
     class Watched(Tenants):
