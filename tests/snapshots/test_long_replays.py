@@ -8,7 +8,7 @@ import trio
 
 from multiraft import StateMachine
 from multiraft.engine.groups.tail import Tail
-from multiraft.engine.snapshots.budget import REPLAY_S, Replays
+from multiraft.engine.snapshots.budget import REPLAY_S, UNTOLD_REPLAY_S, Replays
 from tests.snapshots.hosts import BUDGET, BUSY, Blocking, Durable, Hosts, InMemory, Unmeasured
 
 pytestmark = pytest.mark.slow
@@ -19,7 +19,7 @@ MIB = 1 << 20
 class Slow:
     """Mixed into a machine of hosts.py."""
 
-    entry_s = snapshot_s = write_s = restore_s = 0.0
+    call_s = entry_s = snapshot_s = write_s = restore_s = 0.0
 
     def spend(self, seconds):
         if self.site.host is not None and self.group != BUSY:  # no host: it is starting
@@ -27,7 +27,7 @@ class Slow:
             self.site.busy_s += seconds
 
     def apply(self, entries):
-        self.spend(self.entry_s * len(entries))
+        self.spend(self.call_s + self.entry_s * len(entries))
         return super().apply(entries)
 
     def snapshot(self):
@@ -89,7 +89,7 @@ class Outage(Hosts):
 
 
 @pytest.mark.parametrize("kind", [InMemory, Durable, Unmeasured, Blocking, MeasuredLater])
-@pytest.mark.parametrize(("entry_s", "entries", "batch"), [(0.0005, 50_000, 200), (0.00008, 100_000, 1000)])
+@pytest.mark.parametrize(("entry_s", "entries", "batch"), [(0.0005, 50_000, 200), (0.00008, 120_000, 1000)])
 def test_a_long_history_is_not_replayed(kind, entry_s, entries, batch):
     hosts = Outage(kind, {1: MIB}, {"entry_s": entry_s}).begin()
     hosts.load(entries, batch)
@@ -119,7 +119,7 @@ def test_a_snapshot_just_before_the_look_does_not_keep_them():
     """Nothing is applied afterwards, so there can be no further snapshot."""
     hosts = Outage(Durable, {1: MIB}, {}).begin()
     hosts.load(2000)
-    hosts.kind.entry_s = 0.5
+    hosts.kind.entry_s = 1.0
     for _ in range(5):
         hosts.write([1])
     for site in hosts.running():
@@ -131,26 +131,27 @@ def test_a_snapshot_just_before_the_look_does_not_keep_them():
 @pytest.mark.parametrize("kind", [Durable, MeasuredLater])
 def test_moderate_replays_of_many_groups_share_one_allowance(kind):
     hosts = Outage(kind, dict.fromkeys(range(1, 21), 500_000), {"entry_s": 0.0005}).begin()
-    hosts.load(1600, 200)
-    assert 18 <= len(hosts.end()) < 20
+    hosts.load(1800, 200)
+    assert 16 <= len(hosts.end()) < 20
     assert hosts.away.busy_s <= REPLAY_S
 
 
 def test_states_of_unknown_size_share_it_at_the_end_of_their_intervals():
-    hosts = Outage(Unmeasured, dict.fromkeys(range(1, 9), 0), {"entry_s": 0.00015}).begin()
+    hosts = Outage(Unmeasured, dict.fromkeys(range(1, 9), 0), {"entry_s": 0.00045}).begin()
     hosts.load(11_000, 1000)
     assert len(hosts.end()) >= 7
-    assert hosts.away.busy_s <= REPLAY_S
+    assert hosts.away.busy_s <= UNTOLD_REPLAY_S
 
 
 @pytest.mark.parametrize("kind", [Durable, Unmeasured, MeasuredLater])
 def test_the_budget_spares_no_slow_entries_of_quiet_groups(kind):
     sizes = dict.fromkeys(range(1, 11), 100_000)
-    hosts = Outage(kind, sizes, {"entry_s": 0.02}, max_log_bytes=BUDGET).begin()
+    hosts = Outage(kind, sizes, {}, max_log_bytes=BUDGET).begin()
+    hosts.kind.entry_s = 0.075
     hosts.load(40, 2)
     hosts.age(2)
     assert 8 <= len(hosts.end()) < 10
-    assert hosts.away.busy_s <= REPLAY_S
+    assert hosts.away.busy_s <= (UNTOLD_REPLAY_S if kind is Unmeasured else REPLAY_S)
 
 
 @pytest.mark.parametrize("kind", [InMemory, Durable])
@@ -167,7 +168,7 @@ def test_a_new_leader_sends_a_snapshot_too(kind, event, before):
             site.cut_power()
             site.start()
             hosts.lead(second)
-    hosts.load(8000 - before)
+    hosts.load(9000 - before)
     hosts.lead(second)
     assert hosts.end() == [1]
     assert hosts.away.busy_s < 3.5
@@ -178,6 +179,54 @@ def test_a_set_interval_is_followed_and_keeps_no_slow_entries():
     hosts.load(5000)
     assert [site.snapshots for site in hosts.running()] == [0, 0]
     hosts.load(1500)
+    assert hosts.end() == [1]
+
+
+@pytest.mark.parametrize("kind", [InMemory, Durable, Unmeasured, MeasuredLater])
+def test_slow_entries_of_the_default_tail_are_not_replayed(kind):
+    hosts = Outage(kind, {1: 100_000}, {"entry_s": 0.05}).begin()
+    hosts.load(950, 10)
+    assert hosts.end() == [1]
+    assert hosts.away.busy_s <= REPLAY_S
+
+
+def test_many_groups_that_each_missed_less_than_the_tail_are_copied():
+    hosts = Outage(MeasuredLater, dict.fromkeys(range(1, 41), 100_000), {"entry_s": 0.00125}).begin()
+    hosts.load(900, 450)
+    assert len(hosts.end()) >= 37
+    assert hosts.away.busy_s <= REPLAY_S
+
+
+@pytest.mark.parametrize("kind", [InMemory, Durable])
+def test_the_log_is_cut_down_to_a_tail_that_is_set(kind):
+    hosts = Outage(kind, {1: MIB}, {"entry_s": 0.002}, snapshot_keep_entries=100).begin()
+    hosts.load(3000)
+    for group in (site.groups[1] for site in hosts.running()):
+        assert group.raft.first_index - 1 <= group.snapshot_index - 100
+    assert hosts.end() == [1]
+
+
+@pytest.mark.parametrize(("kind", "copied"), [(Durable, [1]), (InMemory, [])])
+def test_a_set_interval_of_bytes_prevents_only_files(kind, copied):
+    hosts = Outage(kind, {1: MIB}, {"entry_s": 0.002}, snapshot_interval_bytes=1 << 28).begin()
+    hosts.load(9000)
+    assert hosts.end() == copied
+
+
+@pytest.mark.parametrize("kind", [InMemory, Durable])
+def test_a_set_interval_that_is_shorter_than_the_default_tail_cuts_into_it(kind):
+    hosts = Outage(kind, {1: 100_000}, {"entry_s": 0.05}, snapshot_interval_entries=50).begin()
+    hosts.load(500, 10)
+    assert hosts.end() == [1]
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+def test_slow_single_entries_are_not_taken_for_a_fixed_cost(batch):
+    """Whether the machine has had batches or not, and although those were much quicker for each entry."""
+    hosts = Outage(MeasuredLater, {1: MIB}, {"entry_s": 0.0002}).begin()
+    hosts.load(2 * batch, batch)
+    hosts.kind.entry_s = 0.02
+    hosts.load(300, 1)
     assert hosts.end() == [1]
 
 
@@ -192,14 +241,32 @@ def test_a_set_interval_is_followed_and_keeps_no_slow_entries():
         pytest.param(Durable, 200 * MIB, 0.001, 15_000, {}, id="a large state"),
         pytest.param(MeasuredLater, 200 * MIB, 0.001, 15_000, {}, id="a large state that a worker measures"),
         pytest.param(Unmeasured, 0, 0.001, 5000, {}, id="a state of unknown size"),
-        pytest.param(Durable, 0, 0.005, 900, {}, id="the tail"),
-        pytest.param(Durable, 0, 0.001, 5000, {"snapshot_keep_entries": 10}, id="a tail that is set"),
+        pytest.param(Unmeasured, 0, 0.0007, 10_100, {}, id="the same across the end of an interval"),
+        pytest.param(Durable, 30_000_000, 0.001, 6000, {}, id="a copy that a narrow link would make slower"),
+        pytest.param(Durable, 0, 0.05, 900, {"snapshot_keep_entries": 1000}, id="a tail that is set"),
     ],
 )
 def test_no_further_snapshot_is_taken_or_sent(kind, size, entry_s, entries, settings):
     hosts = Outage(kind, {1: size}, {"entry_s": entry_s}, **settings).begin()
     hosts.load(entries)
     assert [site.snapshots for site in hosts.running()] == [entries // 10_000] * 2
+    assert hosts.end() == []
+
+
+@pytest.mark.parametrize(("size", "batch"), [(50 * MIB, 1), (MIB, 100)])
+def test_the_fixed_cost_of_calls_causes_no_copy(size, batch):
+    """One batch shows that cost. Without one, only the size of the state protects it."""
+    hosts = Outage(Durable, {1: size}, {"call_s": 0.005}).begin()
+    hosts.load(batch, batch)
+    hosts.load(1200, 1)
+    assert hosts.end() == []
+    assert hosts.away.busy_s < 0.1
+
+
+@pytest.mark.parametrize("kind", [InMemory, Durable])
+def test_a_short_replay_risks_no_slow_restore(kind):
+    hosts = Outage(kind, {1: MIB}, {"entry_s": 0.001, "restore_s": 30}).begin()
+    hosts.load(2500)
     assert hosts.end() == []
 
 
@@ -217,7 +284,7 @@ def test_the_budget_spares_a_few_slow_entries_of_many_large_states(kind):
 
 
 def test_a_state_in_memory_that_turns_out_large_is_not_copied():
-    hosts = Outage(InMemory, {1: 32 * MIB}, {"entry_s": 0.0003}).begin()
+    hosts = Outage(InMemory, {1: 32 * MIB}, {"entry_s": 0.0006}).begin()
     hosts.load(9000)
     assert [site.snapshots for site in hosts.running()] == [1, 1]
     assert hosts.end() == []
@@ -230,7 +297,7 @@ def test_a_machine_that_cannot_restore_keeps_its_entries():
 
 
 def test_nothing_is_cut_early_while_all_are_there_or_after_the_return():
-    hosts = Outage(Durable, {1: 0}, {"entry_s": 0.001})
+    hosts = Outage(Durable, {1: 0}, {"entry_s": 0.002})
     hosts.load(4000)
     hosts.begin().tick(200)
     assert hosts.end() == []
@@ -238,29 +305,32 @@ def test_nothing_is_cut_early_while_all_are_there_or_after_the_return():
     assert [site.snapshots for site in hosts.sites[:2]] == [0, 0]
 
 
-def test_a_reader_keeps_its_entries():
-    hosts = Outage(Durable, {1: 0}, {"entry_s": 0.001}).begin()
+@pytest.mark.parametrize("batch", [100, 1000])
+def test_a_reader_keeps_its_entries(batch):
+    """Within the default tail, and behind it."""
+    hosts = Outage(Durable, {1: 0}, {"entry_s": 2 / batch}).begin()
     group = hosts.leader(1).groups[1]
     for _ in range(5):
         trio.run(Tail.of(group).read, 1)
-        hosts.load(1000)
+        hosts.load(batch)
     assert group.raft.first_index == 2
 
 
 @pytest.mark.parametrize(
     ("kind", "step"), [(InMemory, "snapshot_s"), (InMemory, "write_s"), (Blocking, "snapshot_s")]
 )
-@pytest.mark.parametrize(("step_s", "copied"), [(0.5, [1]), (1.5, [])])
+@pytest.mark.parametrize(("step_s", "copied"), [(1, [1]), (3, [])])
 def test_a_small_state_that_turns_out_slow_to_write_is_not_copied(kind, step, step_s, copied):
-    hosts = Outage(kind, {1: MIB}, {"entry_s": 0.0003, step: step_s}).begin()
+    hosts = Outage(kind, {1: MIB}, {"entry_s": 0.0006, step: step_s}).begin()
     hosts.load(9000)
-    assert [site.snapshots for site in hosts.running()] == [1, 1]
+    # A machine in memory has had an early one for its own restart, which cuts no log.
+    assert [site.snapshots for site in hosts.running()] == [2 if kind is InMemory and copied else 1] * 2
     assert hosts.end() == copied
 
 
-@pytest.mark.parametrize(("restore_s", "copied"), [(0.5, [1]), (1.5, [])])
+@pytest.mark.parametrize(("restore_s", "copied"), [(1, [1]), (3, [])])
 def test_a_small_state_that_was_slow_to_restore_is_not_copied(restore_s, copied):
-    hosts = Outage(Durable, {1: MIB}, {"entry_s": 0.0003, "restore_s": restore_s}).begin()
+    hosts = Outage(Durable, {1: MIB}, {"entry_s": 0.0006, "restore_s": restore_s}).begin()
     hosts.load(9000)
     assert hosts.end() == [1], "no host could know yet"
     restored, hosts.away = hosts.away, hosts.sites[0]

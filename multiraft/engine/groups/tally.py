@@ -26,11 +26,22 @@ class Tally:
         reads: Those that this host asked for, likewise.
         slow_apply_s: The time of slow calls of `apply`, by group, since its last snapshot (take.py).
         recent_apply_s: The same, since the last look for slowness (slowness.py).
-        apply_s: The time of all calls of `apply`, by group, since the last look for absent hosts
-            (lacking.py).
+        apply_s: How long it would take to replay what was applied, by group, since the last look for absent
+            hosts (lacking.py).
+        quickest_s: The shortest call of `apply` and the least time per entry, of groups that had a call
+            longer than `SLOW_ENTRY_S` (apply_job.py).
     """
 
-    __slots__ = ("_readers", "apply_s", "reads", "recent_apply_s", "slow_apply_s", "writes", "written")
+    __slots__ = (
+        "_readers",
+        "apply_s",
+        "quickest_s",
+        "reads",
+        "recent_apply_s",
+        "slow_apply_s",
+        "writes",
+        "written",
+    )
 
     def __init__(self) -> None:
         self.writes: defaultdict[GroupId, int] = defaultdict(int)
@@ -38,6 +49,7 @@ class Tally:
         self.slow_apply_s: defaultdict[GroupId, float] = defaultdict(float)
         self.recent_apply_s: defaultdict[GroupId, float] = defaultdict(float)
         self.apply_s: defaultdict[GroupId, float] = defaultdict(float)
+        self.quickest_s: dict[GroupId, tuple[float, float]] = {}
         self.written: list[Group] = []
         """Groups with writes that only their `untallied` counts so far."""
         self._readers: WeakSet[TallyReader] = WeakSet()
@@ -64,6 +76,7 @@ class Tally:
         self.reads.pop(group, None)
         self.slow_apply_s.pop(group, None)
         self.apply_s.pop(group, None)
+        self.quickest_s.pop(group, None)
 
     def _gather(self) -> None:
         for group in self.written:

@@ -37,13 +37,27 @@ def piece_seconds(fixed_s: float) -> float:
     return min(max(PIECE_S, FIXED_COST_TIMES * fixed_s), PIECE_S_MAX)
 
 
+def _replay_seconds(group: Group, count: int, took_s: float) -> float:
+    """How long the entries of this call would take in a replay, where large batches share the fixed cost.
+
+    That cost is at most the group's shortest call, and only a batch can show that there is one. So that much
+    of the call counts at the best rate that the group has had, and a machine that has only had single entries
+    is charged in full. Quick calls are not worth this; `call_s` stands in for them.
+    """
+    quickest = group.host.tally.quickest_s
+    call_s, entry_s = quickest.get(group.id, (took_s, took_s))
+    call_s, entry_s = min(call_s, took_s, group.call_s or took_s), min(entry_s, took_s / count)
+    quickest[group.id] = call_s, entry_s
+    return took_s - max(0.0, call_s - count * entry_s)
+
+
 def size_next_piece(group: Group, count: int, took_s: float, batch_s: float) -> None:
     """Decide how many entries the machine gets next, after it took `took_s` for `count`.
 
     A call costs a fixed time and a time per entry. Only the second shrinks with the piece, so a machine that
     syncs in each call must not end up with single entries. `batch_s` is the fixed cost of the shared store.
     """
-    group.untallied_s += took_s
+    group.untallied_s += took_s if took_s <= SLOW_ENTRY_S else _replay_seconds(group, count, took_s)
     if group.untallied_s >= APPLY_STEP_S:
         group.host.tally.apply_s[group.id] += group.untallied_s
         group.untallied_s = 0.0

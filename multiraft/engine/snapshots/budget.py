@@ -48,13 +48,16 @@ FULL_DISK_BYTES: Final = 1 << 20
 """On a full disk, so much log is worth any snapshot that fits."""
 
 COPY_S: Final = 0.025
-COPY_BYTES_PER_S: Final = 20 << 20
-"""What it is taken to cost to write, send and restore a snapshot: a few syncs, and its bytes at this rate."""
+COPY_BYTES_PER_S: Final = 8 << 20
+"""What it is taken to cost to write, send and restore a snapshot: a few syncs, and its bytes at this rate.
+Links are not measured, so it is low: at half of it, a copy is still no slower than the replay it replaces."""
 REPLAY_TIMES: Final = 2
 """A copy is much quicker than a replay that takes this multiple of its time."""
-REPLAY_S: Final = 2.0
+REPLAY_S: Final = 4.0
 """A returning host replays for so long, in all its groups together, although copies would be much quicker.
 So a short outage copies nothing, whatever is wrong with the estimate of a copy."""
+UNTOLD_REPLAY_S: Final = 2 * REPLAY_S
+"""The same for a state of unknown size, where the estimate is a guess."""
 
 OWN_ENTRIES_MIN: Final = 4
 OWN_ENTRIES_MAX: Final = 1000
@@ -245,14 +248,14 @@ class Replays:
 
     It will need about as long for them as this host has. A group's replay is too long if a copy is much
     quicker, and the other such groups have left too little of `REPLAY_S`. So all replays together take at
-    most that, and `REPLAY_TIMES` as long as copying everything.
+    most that (or `UNTOLD_REPLAY_S`), and `REPLAY_TIMES` as long as copying everything.
     """
 
     def __init__(self) -> None:
         self._seconds: dict[GroupId, float] = {}
-        """This host's time in `apply` since the other left."""
+        """The replay of what this host has applied since the other left."""
         self._shares: dict[GroupId, float] = {}
-        """Of `REPLAY_S`: the replays that stay although a copy is much quicker."""
+        """The replays that stay although a copy is much quicker."""
         self._shared_s = 0.0
         """Their sum."""
         self._cut_s: dict[GroupId, float] = {}
@@ -267,13 +270,13 @@ class Replays:
         total_s = self._seconds[group] = self._seconds.get(group, 0.0) + seconds
         return total_s > max(REPLAY_TIMES * COPY_S, 2 * self._cut_s.get(group, 0.0))
 
-    def is_too_long(self, group: GroupId, copy_s: float) -> bool:
-        """Whether the group's entries are to go. If not, it may take a share of `REPLAY_S`."""
+    def is_too_long(self, group: GroupId, copy_s: float, allowed_s: float = REPLAY_S) -> bool:
+        """Whether the group's entries are to go. If not, it may take a share of `allowed_s`."""
         replay_s = self._seconds.get(group, 0.0)
         if replay_s <= REPLAY_TIMES * copy_s:
             return False
         self._shared_s -= self._shares.pop(group, 0.0)
-        if self._shared_s + replay_s > REPLAY_S:
+        if self._shared_s + replay_s > allowed_s:
             return True
         self._shares[group] = replay_s
         self._shared_s += replay_s

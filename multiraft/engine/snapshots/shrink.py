@@ -15,7 +15,14 @@ from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.snapshots import budget
 from multiraft.engine.snapshots.budget import Decision, GroupLogFacts, Pace, Step, decide
-from multiraft.engine.snapshots.tails import has_own_interval, held, last_proposal, own_tail, tail_start
+from multiraft.engine.snapshots.tails import (
+    has_own_interval,
+    held,
+    is_set,
+    last_proposal,
+    own_tail,
+    tail_start,
+)
 from multiraft.engine.snapshots.take import Snapshots
 from multiraft.interfaces import LogStore
 from multiraft.types import GroupId
@@ -71,10 +78,10 @@ class LogShrinker:
             self._shorten_replay(group)
 
     def _shorten_replay(self, group: Group) -> None:
-        """Cut the log as at the end of an interval, if an absent member is better off with a snapshot.
+        """Cut the log, if an absent member is better off with a snapshot.
 
-        It cannot wait for that end: the member may be back by then, and a restart forgets the times. The
-        tail stays, and so does whatever the program has set or is reading.
+        It cannot wait for the interval's end: the member may be back by then, and a restart forgets the
+        times. A tail that the program has set stays, and so does what readers and answering members need.
         """
         snapshots = self._snapshots
         if group.failed is not None or self._host.disk_full or not snapshots.is_able(group):
@@ -84,16 +91,18 @@ class LogShrinker:
         if not snapshots.sizes.is_current(group) or is_busy:
             snapshots.lacked.grown[group] = None  # the next tick looks again
             return
-        if has_own_interval(group) or own_tail(group) is not None:
+        applied = group.applied
+        read = applied if group.tail is None else group.tail.read_after(default=applied)
+        if read < tail_start(group, applied, group.limit("snapshot_keep_entries")):
+            return  # every cut goes at least that far
+        index = min(read, applied - (own_tail(group) or 0), *held(group, applied, for_budget=True))
+        if not snapshots.lacked.plan_cut(group, index):
             return
-        index = tail_start(group, group.applied, group.limit("snapshot_keep_entries"))
-        is_read = group.tail is not None and group.tail.read_after(default=index) < index
-        if not is_read and snapshots.lacked.wants_cut(group, index):
-            # Neither names old entries, so `LackedEntries.spare` decides about all before the tail.
-            if group.applied > group.snapshot_index:
-                self._shrink(group, 0)
-            else:
-                snapshots.trim(group, 0)
+        # Neither call names old entries, so `LackedEntries.spare` decides about all.
+        if applied <= group.snapshot_index:
+            snapshots.trim(group, 0)
+        elif _may_end_interval(group):
+            self._shrink(group, 0)
 
     def _shrink(self, group: Group, index: int) -> None:
         """Begin a snapshot, within the window. The entries up to `index` are old."""
@@ -228,6 +237,16 @@ class LogShrinker:
             f"the log of {self._host.config.data_dir} is over its budget (max_log_bytes), with old entries "
             f"of at least {groups}. The largest: {'; '.join(named)}"
         ]
+
+
+def _may_end_interval(group: Group) -> bool:
+    """Intervals that the program has set are followed.
+
+    A durable machine is only synced, which it is at the default interval of entries whatever the bytes are.
+    """
+    if group.machine.snapshot_on_demand:
+        return not is_set(group, "snapshot_interval_entries")
+    return not has_own_interval(group)
 
 
 def _state_bytes(group: Group) -> int:

@@ -803,18 +803,20 @@ class Snapshots:
         """Drop entries that nobody here needs, and call `then` when that is durable.
 
         The machine has all up to `stands`. `point` is durable, or comes with its `state`. The budget drops
-        the entries up to `old`, unless they belong to a tail that the program has set.
+        the entries up to `old`, unless they belong to a tail that the program has set. A cut that
+        `LackedEntries` has planned goes into the default tail too.
         """
         # A tail stays for followers that are a little behind: entries are cheaper than a snapshot.
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
         index = tail_start(group, point.index, kept)
         old = min(old, point.index if own_tail(group) is None else index)
-        index = max(old, min([index, *held(group, point.index)]))
+        planned = min(self.lacked.cuts.pop(group, 0), point.index)
+        index = max(old, min([max(index, planned), *held(group, point.index)]))
         index = min(index, stands)
         # The budget has asked before, but only now is the size of a state in memory known. For a durable
         # one its answer stands: a claim to fewer entries might be granted, and then nothing would be freed.
         is_decided = group.machine.snapshot_on_demand and index <= old
-        if index >= group.raft.first_index and (own_tail(group) is None or old) and not is_decided:
+        if index >= group.raft.first_index and (own_tail(group) is None or old or planned) and not is_decided:
             index = self.lacked.spare(group, index, None if state is None else _size(state.chunks))
         index = max(index, group.raft.first_index - 1)
         self._cutting[group] += 1
