@@ -3,10 +3,12 @@
 import errno
 import random
 
+import cbor2
 import pytest
 
 from multiraft.engine.snapshots import budget
 from multiraft.engine.snapshots.budget import Costs
+from multiraft.engine.snapshots.send import STATE
 from multiraft.engine.snapshots.take import BATCHED_BYTES_MAX
 from multiraft.interfaces import CapturedState
 from multiraft.messages import MessageType
@@ -205,13 +207,11 @@ def test_a_state_in_the_log_is_sent_as_the_file_that_would_have_been_written():
     host.settle()
     host.hear(group, 3, MessageType.HEARTBEAT_RESP, term=group.raft.term)
     host.settle()
-    ((_, offer, chunks, _),) = host.wires.transfers
+    (body,) = [each.body for _, _, (_, _, each) in host.wires.sent if getattr(each, "topic", None) == STATE]
     assert not files_of(host, 1)
     store = SnapshotFiles(MemoryFiles(), "/data")
     file = store.write(1, group.generation, group.log.snapshot_point, [b"30"])
-    assert (offer.digest, offer.file_bytes) == (file.digest, file.file_bytes)
-    for offset in (0, 50):
-        assert b"".join(chunks(offset)) == b"".join(store.raw(file, offset))
+    assert cbor2.loads(body)[-1] == b"".join(store.raw(file, 0))
 
 
 def test_a_group_whose_state_is_in_the_log_can_be_forced_to_go_on():
