@@ -9,6 +9,7 @@ import trio
 from multiraft import StateMachine
 from multiraft.engine.groups.tail import Tail
 from multiraft.engine.snapshots.budget import REPLAY_S, UNTOLD_REPLAY_S, Replays
+from multiraft.engine.snapshots.lacking import LackedEntries
 from tests.snapshots.hosts import BUDGET, BUSY, Blocking, Durable, Hosts, InMemory, Unmeasured
 
 pytestmark = pytest.mark.slow
@@ -358,3 +359,30 @@ def test_a_cut_that_left_the_entries_is_repeated_only_when_their_time_has_double
     replays.note_cut(1)
     assert not replays.add(1, 10)
     assert replays.add(1, 1)
+
+
+def test_a_cut_that_waited_for_the_interval_is_forgotten_when_the_host_is_back():
+    hosts = Outage(InMemory, {1: 1000}, {"entry_s": 0.05}, snapshot_interval_entries=500).begin()
+    hosts.load(450, 10)
+    hosts.tick(30)
+    assert not hosts.end()
+    hosts.kind.entry_s = 0
+    hosts.load(70, 10)
+    hosts.tick(10)
+    for site in hosts.sites[:2]:
+        assert site.groups[1].snapshot_index >= 500
+        assert site.groups[1].raft.first_index <= 2
+
+
+def test_a_reader_that_has_seen_the_last_proposal_outlasts_the_cut(monkeypatch):
+    hosts = Outage(InMemory, {1: 1000}, {}).begin()
+    hosts.load(20, 10)
+    with monkeypatch.context() as patch:  # so that an election comes before the decision
+        patch.setattr(LackedEntries, "look_at_peers", lambda _: None)
+        hosts.kind.entry_s = 5
+        hosts.write([1])
+        last = hosts.leader(1).groups[1].applied
+        hosts.lead(hosts.sites[1])
+    hosts.tick(40)
+    for site in hosts.running():
+        assert site.groups[1].raft.first_index == last + 1 <= site.groups[1].applied

@@ -6,12 +6,13 @@ import random
 import cbor2
 import pytest
 
+from multiraft.agreement import HostSettings
 from multiraft.engine.snapshots import budget
 from multiraft.engine.snapshots.budget import Costs
 from multiraft.engine.snapshots.send import STATE
 from multiraft.engine.snapshots.take import BATCHED_BYTES_MAX
 from multiraft.interfaces import CapturedState
-from multiraft.messages import MessageType
+from multiraft.messages import Hello, Lane, MessageType
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from tests.host.machines import Counter
@@ -205,6 +206,7 @@ def test_a_state_in_the_log_is_sent_as_the_file_that_would_have_been_written():
         host.acknowledge(group, 2)
     shrink(host, group)
     host.settle()
+    host.scheduler.peer_up(Hello("c", 3, 1, "h3:1", HostSettings.of(host.config)), Lane.BULK)
     host.hear(group, 3, MessageType.HEARTBEAT_RESP, term=group.raft.term)
     host.settle()
     (body,) = [each.body for _, _, (_, _, each) in host.wires.sent if getattr(each, "topic", None) == STATE]

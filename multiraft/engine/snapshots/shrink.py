@@ -96,7 +96,8 @@ class LogShrinker:
         if read < tail_start(group, applied, group.limit("snapshot_keep_entries")):
             return  # every cut goes at least that far
         index = min(read, applied - (own_tail(group) or 0), *held(group, applied, for_budget=True))
-        if not snapshots.lacked.plan_cut(group, index):
+        # A reader that has seen the last proposal has missed nothing, so Raft's own entries after it stay.
+        if not snapshots.lacked.plan_cut(group, self._last_proposal(group, index)):
             return
         # Neither call names old entries, so `LackedEntries.spare` decides about all.
         if applied <= group.snapshot_index:

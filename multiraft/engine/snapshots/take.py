@@ -810,7 +810,7 @@ class Snapshots:
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
         index = tail_start(group, point.index, kept)
         old = min(old, point.index if own_tail(group) is None else index)
-        planned = min(self.lacked.cuts.pop(group, 0), point.index)
+        planned = min(self.lacked.take_cut(group), point.index)
         index = max(old, min([max(index, planned), *held(group, point.index)]))
         index = min(index, stands)
         # The budget has asked before, but only now is the size of a state in memory known. For a durable
