@@ -66,7 +66,7 @@ class Cover:
 
 
 def label_in(answer: Mapping[str, Any]) -> Label | None:
-    """None: the host is in no cluster."""
+    """None: the host exports no ranges."""
     return Label.decode(answer["label"], "the host's label") if "label" in answer else None
 
 

@@ -360,7 +360,7 @@ async def test_all_groups_are_backed_up_and_restored(
             "groups.json",
             "sources.json",
         ]
-        again = await good(capsys, a, "backup", folder)
+        again = await fails(capsys, a, "backup", folder)
         assert re.search(r"has a backup from 2\d{3}-\d\d-\d\d .* a new directory for a new backup$", again)
         assert await good(capsys, c, "restore", folder) == "2 of 2 groups restored\n"
         assert [await c.group(group).query("ann") for group in (5, 6)] == [5, 6]

@@ -2,6 +2,7 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
@@ -81,12 +82,14 @@ async def test_a_per_group_run_adds_no_new_range_to_a_whole_backup(tmp_path):
         assert await backup("--per-group") == 1
 
 
-async def test_a_run_with_nothing_to_add_confirms_a_backup_that_was_not_known_to_be_complete(tmp_path):
-    backup = partial(cli, "backup", folder := tmp_path / "backup")
+async def test_a_run_with_nothing_to_add_confirms_a_backup_that_was_not_known_to_be_complete(
+    tmp_path, monkeypatch
+):
+    backup = partial(cli, "backup", tmp_path / "backup")
     async with hosts_of("per-group", tmp_path, "a") as (a,):
-        assert await backup(*a) == 0
-        sources = folder / "sources.json"
-        sources.write_text(sources.read_text().replace("true", "false"))  # as after the status 3
+        with monkeypatch.context() as patch:  # the run ends just after its last file
+            patch.setattr("multiraft.cli.backup._check_keys", Mock(side_effect=ConfigError("FOLDER", "lost")))
+            assert await backup(*a) != 0
         assert [await backup(*a) for _ in range(2)] == [0, 1]
 
 
