@@ -162,15 +162,6 @@ def test_late_copies_of_steps_commit_nothing(host):
     assert host.call(host.db.get, b"a") == b"100"
 
 
-def test_the_repeated_commit_of_an_older_client_loses_no_update(host):
-    with plain(host) as client:
-        client.ask("tx-read", b"old", [b"key", b"a", b""], [[".get", b"a"]])
-        host.call(host.db.put, b"a", b"100")
-        commit = "tx-end", b"old", None, "commit", [[".put", b"a", b"1"]], None
-        assert (client.ask(*commit)[0], client.ask(*commit)) == ("again", "OutcomeUnknown")
-    assert host.call(host.db.get, b"a") == b"100"
-
-
 def test_unread_replies_take_bounded_memory(host):
     host.call(host.db.put, b"a", value := bytes(500_000))
     budget, replies = host.service.sessions.memory, []

@@ -272,7 +272,7 @@ async def test_a_host_that_has_lost_a_transaction_does_not_commit_it_without_its
             is_empty = not await (tx.get(b"a") if read == "value" else tx.scan(b"a", b"a\0"))
         if is_empty:
             head, _, request = proxy.last.partition(b"\r\n\r\n")
-            cancel = cbor2.dumps(["tx-cancel", cbor2.loads(request)[2]])
+            cancel = cbor2.dumps([*cbor2.loads(request)[:3], None, "cancel"])
             await proxy.deliver(
                 re.sub(rb"(?<=Length: )\d+", b"%d" % len(cancel), head) + b"\r\n\r\n" + cancel
             )

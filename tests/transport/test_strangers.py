@@ -21,7 +21,7 @@ from quart_trio import QuartTrio
 
 from multiraft.agreement import HostSettings
 from multiraft.messages import Hello
-from multiraft.protocols import PROTOCOL_NEWEST
+from multiraft.protocols import PROTOCOL_NEWEST, PROTOCOL_OLDEST
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import ClientSession, Dialer, OneChunk
@@ -255,7 +255,7 @@ def opening(
     cluster: object = "orders",
     epoch: object = 1,
     address: object = "a:1",
-    versions: tuple[object, object] = (1, 1),
+    versions: tuple[object, object] = (PROTOCOL_OLDEST, PROTOCOL_NEWEST),
     settings: object = SETTINGS,
     lane: object = 1,
 ) -> bytes:
@@ -271,12 +271,13 @@ def opening(
         (json.dumps({"cluster": 1}).encode(), 400, "not plain CBOR"),
         (cbor2.dumps([]), 400, "a hello is"),
         (cbor2.dumps([["orders", 1, 1, "a:1"], 1]), 400, "wrong number or types"),
-        (cbor2.dumps([["orders", 1, 1, "a:1", 1], 1]), 409, "a:1 runs multiraft release 4801187"),
+        (cbor2.dumps([["orders", 1, 1, "a:1", 1], 1]), 400, "first release has. This host runs multiraft"),
         (opening(lane=7), 400, "a hello is"),
         (opening(epoch=-1), 400, "out of range"),
         (opening(address="a"), 400, "no usable address"),
         (opening(address="a:" + "1" * 900), 400, "no usable address"),
         (opening(address="a:1" * 1000), 400, "1024 characters"),
+        (opening(versions=(1, 13)), 409, "a:1 runs multiraft 0.6 and"),
         (opening(cluster="billing"), 409, "'billing'"),
         (opening(versions=(0, 1)), 400, "versions 0 to 1"),
         (opening(versions=(3, 2)), 400, "versions 3 to 2"),
