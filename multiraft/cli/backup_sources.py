@@ -24,7 +24,7 @@ SOURCES_FORMAT: Final = 1
 
 @attrs.frozen
 class Sources:
-    """The runs that did not fail."""
+    """The runs so far."""
 
     hosts: Mapping[str, str] = attrs.field(factory=dict)
     """The cluster's `identity`, by each host's advertised address: `--host` may be a loopback address."""
@@ -50,7 +50,7 @@ def read_sources(folder: Path) -> Sources:
 
 
 def add_source(folder: Path, address: str, cluster: str, *, complete: bool) -> None:
-    """The caller holds the directory's lock, because the runs for several hosts may end at once."""
+    """At the end of a run, hold the directory's exclusive lock: the runs for several hosts may end at once."""
     old = read_sources(folder)
     new = Sources({**old.hosts, address: cluster}, old.complete or complete)
     data = json.dumps({"format": SOURCES_FORMAT, **attrs.asdict(new)})
