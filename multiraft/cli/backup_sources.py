@@ -50,7 +50,7 @@ def read_sources(folder: Path) -> Sources:
 
 
 def add_source(folder: Path, address: str, cluster: str, *, complete: bool) -> None:
-    """At the end of a run, hold the directory's exclusive lock: the runs for several hosts may end at once."""
+    """A run's last call needs the directory's exclusive lock, because several runs may end at once."""
     old = read_sources(folder)
     new = Sources({**old.hosts, address: cluster}, old.complete or complete)
     data = json.dumps({"format": SOURCES_FORMAT, **attrs.asdict(new)})
