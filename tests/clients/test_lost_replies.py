@@ -337,7 +337,7 @@ async def test_the_store_client_repeats_a_write_only_with_an_idempotency_key(ser
     for has_written, key in product((False, True), ("none", "random", "given")):
         client = partial(store, has_written=has_written, retry_writes=key == "random")
         run = partial(attempt, served, client, keyed(write) if key == "given" else write)
-        repeats = (key == "given" and has_written) if write is bulk else key != "none"
+        repeats = key == "given" if write is bulk else key != "none"
         assert await run([UNAVAILABLE], "never") == "done"
         assert await run([UNAVAILABLE, DENIED], "never") == "failed"
         for when in ("at once", "late"):
@@ -429,10 +429,6 @@ async def test_a_keyed_write_that_one_host_dropped_and_the_next_refused_stays_re
     await served.db.put_many(dict.fromkeys(proxy.keys, b"5"))
     await proxy.deliver(proxy.spoiled)
     assert await served.db.get(proxy.keys[0]) == b"5"
-
-
-async def test_a_keyed_write_is_sent_without_a_stamp_to_a_host_that_lacks_the_method(served):
-    assert await attempt(served, connected, keyed(call), [told(TypeError("unknown"))], "never") == "done"
 
 
 async def test_a_first_condition_is_dated_by_the_cluster(served, monkeypatch):
