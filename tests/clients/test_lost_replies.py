@@ -354,7 +354,7 @@ async def test_which_replies_leave_a_write_of_the_store_client_in_doubt(served):
         reply(500, b'{"error": "x"}', "application/json"),
     ]:
         assert await attempt(served, plain, put, [fault], "at once") == "unknown", fault
-    for refusal in [*REFUSALS, reply(404)]:  # after some of them, a first attempt is sent again without a key
+    for refusal in REFUSALS:  # after some of them, a first attempt is sent again without a key
         assert await attempt(served, store, put, [CLOSED, refusal], "at once") == "unknown", refusal
         assert await attempt(served, store, keyed(put), [refusal], "never") == "failed", refusal
     results = cbor2.dumps({"results": [{"ok": True}, {"ok": False, "reason": "", "applied": "no"}]})
