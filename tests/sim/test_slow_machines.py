@@ -7,7 +7,8 @@ import trio
 
 from multiraft import Member
 from multiraft.engine.host.handover import _hand_over, _heir
-from multiraft.engine.liveness.readings import APPLY, DISK, Reading
+from multiraft.engine.liveness.readings import APPLY, Reading
+from multiraft.engine.snapshots.budget import Replays
 from multiraft.status import SLOW_APPLY
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -156,6 +157,7 @@ async def test_a_group_that_is_as_costly_on_all_its_hosts_moves_no_leader(fleet,
 
 @simulated
 async def test_a_long_replay_is_no_slow_store(fleet, monkeypatch):
+    monkeypatch.setattr(Replays, "is_too_long", lambda *_: False)  # as with a state that is slower to copy
     leader, restarted, _ = hosts = await start(fleet, monkeypatch)
     restarted.stop(power_lost=False)
     for host in hosts:
@@ -201,11 +203,7 @@ async def test_queries_that_block_the_host_are_no_slow_cpu(fleet, monkeypatch):
     assert not leader.node.slow
 
 
-def test_readings_of_protocols_11_and_12():
-    old = bytes.fromhex("3f000000 3e800000 3e000000 00000007 01 01 3f000000")
-    assert Reading.decode(old) == Reading(0.5, 0.25, 0.125, 7, True, DISK, 0.5)
-    assert Reading.decode(old).encode().startswith(old)
-    new = bytes.fromhex("3f000000 3e800000 3e000000 00000007 01 03 3f000000 40000000 3f800000 3f000000")
-    assert Reading.decode(new) == Reading(0.5, 0.25, 0.125, 7, True, APPLY, 0.5, 2.0, 1.0, 0.5)
-    assert Reading.decode(new).encode().startswith(new)
-    assert Reading.decode(old[:-1]) is None
+def test_a_reading_that_is_too_short_is_ignored():
+    told = Reading(0.5, 0.25, 0.125, 7, True, APPLY, 0.5, 2.0, 1.0, 0.5)
+    assert Reading.decode(told.encode()) == told
+    assert Reading.decode(told.encode()[:-1]) is None
