@@ -370,6 +370,7 @@ class Requests:
 
     def _submit_queries(self, queries: list[tuple[Group, object, Waiter]], *, pooled: bool) -> None:
         answers: list[tuple[Waiter, object, Exception | None]] = []
+        token = object()  # not the job, which would keep the answers in memory until the next tick
 
         def job() -> None:
             # One call for a group's queries, so that many short ones count as slow too.
@@ -377,7 +378,7 @@ class Requests:
                 self._host.guard.call(group.id, hook, _answer_all, hook, own, answers)
 
         def done(_: None, __: BaseException | None) -> None:
-            del self._host.guard.queued[job]
+            del self._host.guard.queued[token]
             pending = self._host.pending_calls
             for waiter, value, error in answers:
                 if error is None:
@@ -385,7 +386,7 @@ class Requests:
                 else:
                     pending.fail(waiter, error)
 
-        self._host.guard.queued[job] = [group.id for group, _, _ in queries]
+        self._host.guard.queued[token] = [group.id for group, _, _ in queries]
         if pooled:
             self._host.pool.submit([queries[0][0].machine], job, done)
         else:
