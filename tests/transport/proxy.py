@@ -169,9 +169,11 @@ class Proxy:
 
 
 @asynccontextmanager
-async def open_proxy(target: str, delay_s: float = 0.0) -> AsyncIterator[Proxy]:
-    """A proxy on a free port of loopback."""
+async def open_proxy(target: str, delay_s: float = 0.0, buffer_bytes: int = 0) -> AsyncIterator[Proxy]:
+    """A proxy on a free port of loopback. Without `buffer_bytes`, its sockets can take megabytes."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    if buffer_bytes:
+        listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
     proxy = Proxy(f"127.0.0.1:{listener.socket.getsockname()[1]}", target, delay_s)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, proxy.serve, [listener])

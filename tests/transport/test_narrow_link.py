@@ -83,7 +83,11 @@ async def test_a_small_message_passes_a_megabyte_that_would_fit_the_outbox(count
 @pytest.mark.parametrize("size", [100_000, 8 * MIB])
 async def test_a_small_message_passes_the_backlog_of_another_group(size):
     a, b = Recorder(), Recorder()
-    async with serve(hello(1), a) as one, serve(hello(2), b) as two, open_proxy(two.address) as proxy:
+    async with (
+        serve(hello(1), a) as one,
+        serve(hello(2), b) as two,
+        open_proxy(two.address, buffer_bytes=128 << 10) as proxy,
+    ):
         await open_lane(one, a, proxy.address, BULK)
         proxy.bytes_s = 2e6
         bulk = [append(1, [bytes([number]) * size], index=number) for number in range(12 * MIB // size)]

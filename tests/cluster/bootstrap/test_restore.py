@@ -149,11 +149,12 @@ async def test_files_of_different_times_are_no_backup(
         assert await run("backup", tmp_path / "later", "--per-group") == 0
         shutil.copy(tmp_path / "later/2.snap", folder)  # as earlier releases did
         (folder / "sources.json").unlink()
-        for verb, cure in (("backup", "with another directory"), ("restore", "restore another backup")):
-            assert await run(verb, folder) == 1
-            error = capsys.readouterr().err
-            assert "groups 1 and 2 have some of the same keys" in error
-            assert cure in error
+        assert await run("backup", folder) == 1
+        assert "Use a new directory" in capsys.readouterr().err
+        assert await run("restore", folder) == 1
+        error = capsys.readouterr().err
+        assert "groups 1 and 2 have some of the same keys" in error
+        assert "restore another backup" in error
 
 
 async def test_a_backup_says_what_it_lacks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
