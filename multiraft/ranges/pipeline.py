@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from multiraft.cluster.routing.batching import Order, Waiter
+from multiraft.cluster.routing.range_map import Range
 from multiraft.ranges.model.calls import Invocation, Seen, checked_seen, first_key
 from multiraft.ranges.model.functions import PUT
 from multiraft.ranges.model.limits import check_bytes, check_key
@@ -60,6 +61,13 @@ class Pipeline:
         peers = self._sender.peers
         made, seen = [*map(peers.make_call, calls)], checked_seen(watch) if watch else ()
         self._sender.submit(Request(made, peers.writes(made), waiter, seen), self._order)
+
+    def _make_serial(self) -> None:
+        """Have all requests take effect in the order of submission. Each change of range waits."""
+        self._order.is_serial = True
+
+    def _range_of(self, key: bytes) -> Range:
+        return self._sender.router.ranges.find(key)
 
     def chain(self, key: bytes) -> bool:
         """Order the next request, for `key`, after all unfinished ones, whatever their keys.

@@ -22,7 +22,7 @@ cdef class Batch:
 @cython.final
 cdef class Order:
     cdef public Stream chain
-    cdef public bint paused
+    cdef public bint paused, is_serial
     cdef public dict streams
     cdef public int64_t active, room
     cdef public object held, epoch

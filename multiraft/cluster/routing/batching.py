@@ -11,6 +11,8 @@ pipeline's requests for a range:
 
 A pipeline's *chain* is a stream that keeps its order across keys too, so a split does not divide it. There,
 reads between two writes are *carried*: they travel in the writes' entry instead of ending it.
+
+A *serial* pipeline keeps its order across all keys: only one of its streams has requests at a time.
 """
 
 from __future__ import annotations
@@ -118,9 +120,10 @@ class Order:
     `room` is -1 while it waits for admission. In its turn, it is how many requests may start.
     """
 
-    __slots__ = ("active", "chain", "epoch", "held", "paused", "room", "streams")
+    __slots__ = ("active", "chain", "epoch", "held", "is_serial", "paused", "room", "streams")
 
     def __init__(self) -> None:
+        self.is_serial = False
         self.streams: dict[Range, Stream] = {}
         self.held: deque[Any] = deque()
         self.active = self.room = 0
@@ -243,6 +246,8 @@ class Batcher:
             order.streams.clear()
             order.epoch = -1 if is_wide else epoch
         stream = order.streams.get(range_)
+        if order.is_serial and order.active and (stream is None or not (stream.in_flight or stream.queue)):
+            return False
         if order.room > 0:
             order.room -= 1
         elif order.room:
@@ -381,7 +386,8 @@ class Batcher:
         """Send the stream's next batch."""
         stream.batch, stream.returned = None, 0
         if stream is not stream.order.chain:
-            if self._ranges.find(stream.range.start) != stream.range and self._regroup(stream):
+            has_changed = self._ranges.find(stream.range.start) != stream.range
+            if has_changed and not stream.order.is_serial and self._regroup(stream):
                 return
         elif stream.order.paused:
             return

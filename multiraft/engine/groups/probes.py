@@ -5,7 +5,8 @@ Some of the measured calls may be traced, too: see traces.py.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
@@ -114,6 +115,15 @@ class MeasuredCall:
     @property
     def listening(self) -> bool:
         return listens(self._waiter)
+
+    @property
+    def hand_back(self) -> Callable[[], None] | None:
+        """See `ProposalTable.hand_back`."""
+        return self._hand_back if hasattr(self._waiter, "hand_back") else None
+
+    def _hand_back(self) -> None:
+        self.give_up()
+        cast("Any", self._waiter).hand_back()
 
     def give_up(self) -> None:
         self._measured.end(GAVE_UP)

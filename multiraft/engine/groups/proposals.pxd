@@ -19,7 +19,7 @@ cdef class ProposalTable:
     cdef public list payloads, waiters, again, changes
     cdef public dict _outstanding
     cdef public Budget _budget
-    cdef public bint waiting_for_batch, is_held
+    cdef public bint waiting_for_batch, is_held, has_waited
     cdef public int64_t held_bytes, carried_bytes, proposed_term, last_words
     cdef public object outcomes, _withdrawn, deadline
     cdef public int64_t dead_term

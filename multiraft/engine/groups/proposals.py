@@ -29,7 +29,7 @@ from __future__ import annotations
 import itertools
 import sys
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -64,7 +64,10 @@ that often is in trouble, and its callers should hear of it."""
 
 
 class Waiter(Protocol):
-    """Waits for an outcome. Exactly one of the two methods is called, once."""
+    """Waits for an outcome. Exactly one of the two methods is called, once.
+
+    The waiter of a proposal may have a third in their place: see `ProposalTable.hand_back`.
+    """
 
     def resolve(self, value: object) -> None: ...
 
@@ -125,6 +128,7 @@ class ProposalTable:
         "changes",
         "dead_term",
         "deadline",
+        "has_waited",
         "held_bytes",
         "is_held",
         "last_words",
@@ -163,6 +167,8 @@ class ProposalTable:
         """Of the newest run that was proposed."""
         self.is_held = False
         """What is queued has had to wait for admission."""
+        self.has_waited = False
+        """What is queued has had to wait for a leader."""
         self.waiting_for_batch = False
         """What is queued waits until what is under way is applied."""
         self.deadline: float | None = None
@@ -225,6 +231,34 @@ class ProposalTable:
             if self._withdrawn is None:
                 self._withdrawn = set()
             self._withdrawn.add(waiter)
+
+    def hand_back(self) -> None:
+        """A leader is there again. Return the queued proposals whose waiters have a method `hand_back`.
+
+        Their clients may have given up meanwhile, and repeated their writes. The waiters know, and propose
+        again what is still wanted.
+        """
+        self.has_waited, returned = False, list[Callable[[], None]]()
+
+        def kept(payloads: Sequence[bytes], waiters: list[Waiter]) -> tuple[list[bytes], list[Waiter]]:
+            staying: tuple[list[bytes], list[Waiter]] = [], []
+            for payload, waiter in zip(payloads, waiters, strict=True):
+                if (hand_back := getattr(waiter, "hand_back", None)) is None:
+                    staying[0].append(payload)
+                    staying[1].append(waiter)
+                else:
+                    self._let_go(len(payload))
+                    returned.append(hand_back)
+            return staying
+
+        for each in self.again or ():
+            payloads, each.waiters = kept(each.run.payloads, each.waiters)
+            if 0 < len(payloads) < each.run.count:
+                each.run = Run.of(payloads, origin=each.run.origin, sequence=each.run.sequence)
+        self.again = [each for each in self.again or () if each.waiters] or None
+        self.payloads, self.waiters = kept(self.payloads, self.waiters)
+        for hand_back in returned:
+            hand_back()
 
     def withdraw_change(self, waiter: Waiter) -> None:
         """`waiter` gave up: if its change is still queued, it is never proposed."""
@@ -449,6 +483,7 @@ class ProposalTable:
         _end_ticket(outstanding)
         if self.again is None:
             self.again = []
+        self.has_waited = True
         self.again.append(outstanding)
         self.again.sort(key=_sequence)  # refusals and entries of a new term come in any order
 
@@ -461,7 +496,7 @@ class ProposalTable:
         self._let_go(sum(map(len, payloads)))
         again, self.again = self.again, None
         changes, self.changes = self.changes, []
-        self.deadline = None
+        self.deadline, self.has_waited = None, False
         self._fail([queued.waiter for queued in changes], error)
         for outstanding in again or ():
             self._end(outstanding, error)

@@ -163,12 +163,14 @@ class Requests:
             self._elections.wanted(group)
         if not raft.leader or (leads and raft.lead_transferee):
             # There is no leader to propose to; `tick` gives up after `leader_wait_s`.
+            table.has_waited = True
             self._wait(group)
             return
         if _is_outside(group) or (not leads and raft.term <= table.dead_term):
             # The old leader would refuse the proposal again, and its tries would be used up before the new
             # leader is known. And that of a new member might come with the state that it gets first, and that
             # of a leader that is being removed be applied after it: nobody could tell what became of it.
+            table.has_waited = True
             self._wait(group)
             return
         if not group.frozen and not table.last_words:
@@ -201,6 +203,8 @@ class Requests:
         if self.crowded and table.worth_waiting(TURN_PROPOSALS) and self._waits_for_batch(group):
             return
         table.waiting_for_batch = False
+        if table.has_waited:
+            table.hand_back()
         # A cluster admits its requests before they come here, and its own proposals need no admission.
         taken, admission = 0, self._host.admission if self._host.keeper is None else None
         room = sys.maxsize if admission is None else room or admission.room(group.id)

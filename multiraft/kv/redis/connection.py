@@ -61,6 +61,7 @@ class Connection:
         "running_bytes",
         "session",
         "sock",
+        "taken_at",
         "unsent",
     )
 
@@ -85,6 +86,8 @@ class Connection:
         """When it last took something of `unsent`; the server's count of seconds."""
         self.ended = 0
         """When it had nothing more to send, by the server's count of seconds; 0: it may send more."""
+        self.taken_at = 0.0
+        """When its commands were last looked at, by `perf_counter`."""
         self.events = 0
         self.queued = False
 

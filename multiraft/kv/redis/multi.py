@@ -100,7 +100,7 @@ async def _run_plans(
 ) -> dict[int, Reply]:
     """As one batch, or else one by one: some commands, such as HEXISTS, read much more than they reply."""
     try:
-        return await _run_batch(session, plans, watched)
+        return await run_batch(session, plans, watched)
     except TransactionTooLarge as error:
         if "the result exceeds" not in (too_large := str(error)) or all(
             each.shape is same for each in plans.values()
@@ -109,11 +109,11 @@ async def _run_plans(
     return await _run_transaction(session, commands, plans, watched, too_large)
 
 
-async def _run_batch(session: Session, plans: dict[int, Plan], watched: Sequence[Seen]) -> dict[int, Reply]:
+async def run_batch(session: Session, plans: dict[int, Plan], watched: Sequence[Seen]) -> dict[int, Reply]:
     server = session.server
     db, calls = server.db, [call for plan in plans.values() for call in plan.calls]
     if server.split_transactions and not watched:
-        results = await run_by_range(db, calls, divisible=False)
+        results = await run_by_range(db, calls)
     elif calls and not any(plan.write for plan in plans.values()):
         pool, space = server.memory.replies, session.large_reply
         try:

@@ -29,7 +29,7 @@ from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
 from multiraft.kv.redis.intake import Intake
 from multiraft.kv.redis.limits import TOTAL_REPLY_BYTES_HIGH
 from multiraft.kv.redis.server import Server
-from multiraft.kv.redis.session import Session
+from multiraft.kv.redis.session import ABANDONED_S, Session
 from multiraft.kv.redis.wire import error
 from multiraft.logs import get_logger
 from multiraft.ranges import Database
@@ -64,6 +64,12 @@ DENIED: Final = (
 )
 
 log = get_logger("multiraft.redis")
+
+
+def _note_hang_up(client: Connection) -> None:
+    """A client that ends its side right behind its commands still means them: `printf … | nc -N`."""
+    if perf_counter() > client.taken_at + ABANDONED_S:
+        client.session.give_up()
 
 
 class Port:
@@ -189,6 +195,10 @@ class Port:
                 ):
                     client.session.close()
                 waits = client.session.open and not (client.session.deferred and client.unsent)
+                # Its end may be hidden behind commands that are not read, because it waits.
+                is_unread = not (client.events & system.READABLE or client.ended)
+                if is_unread and client.session.is_stuck(self.server.tick - 1) and has_hung_up(client.sock):
+                    client.session.give_up()
                 if waits:
                     client.session.expire(self.server.tick - REPLY_S)
                 if waits and client.ended and max(client.ended, client.progress) < self.server.tick - ENDED_S:
@@ -256,6 +266,8 @@ class Port:
             and (not (client.request_bytes or client.running_bytes) or self._intake.admits(client))
         ):
             client.receive()
+            if client.ended and client.session.open:
+                _note_hang_up(client)
             self._go_on(client)
         elif events & system.BROKEN:
             raise Broken("")
@@ -285,7 +297,8 @@ class Port:
     def _go_on(self, client: Connection) -> None:
         """Begin commands of a client, as many as may go on."""
         session = client.session
-        end = perf_counter() + TURN_S
+        client.taken_at = perf_counter()
+        end = client.taken_at + TURN_S
         for _ in range(COMMANDS_AT_ONCE):
             if session.closing or not session.has_capacity():
                 break
@@ -377,6 +390,8 @@ class Port:
             return
         del self._clients[client.number]
         self._epoll.unregister(client.number)
+        if not client.ended:
+            _note_hang_up(client)
         if reason:
             with suppress(Broken):
                 client.send(client.session.ready() + error(f"ERR {reason}"))

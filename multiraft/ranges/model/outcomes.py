@@ -23,6 +23,8 @@ STALE: Final = "stale"
 """The leader has not run the calls on the state that they met."""
 ALONE: Final = "alone"
 """A function has read a version that later writes of the same entry would share."""
+WAITED: Final = "waited"
+"""The entry was not proposed, because it has had to wait for a leader: its caller may have given up."""
 BARRED: Final = 3
 """The id has a tombstone or is not above the horizon. Detail: the horizon."""
 AHEAD: Final = 4

@@ -7,7 +7,17 @@ from typing import Any, Final
 import attrs
 
 from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.ranges.model.outcomes import AGAIN, ALONE, BARRED, BLOCKED, REPLAYED, SLOW, STALE, error_of
+from multiraft.ranges.model.outcomes import (
+    AGAIN,
+    ALONE,
+    BARRED,
+    BLOCKED,
+    REPLAYED,
+    SLOW,
+    STALE,
+    WAITED,
+    error_of,
+)
 
 LIMIT_S_MIN: Final = 1.0
 STALE_MAX: Final = 5
@@ -54,7 +64,7 @@ class Retry:
         self.slow |= code == SLOW or self._stale >= STALE_MAX
         self.alone |= code == BLOCKED or self.slow or (code == AGAIN and detail == ALONE)
         self.settled |= code == BARRED and detail is None
-        if code == AGAIN and self.batched:
+        if code == AGAIN and self.batched and detail != WAITED:
             return
         if self._since is None:
             self._since = now
