@@ -32,6 +32,7 @@ class Shown:
     expires_ms: int
     version: int
     field_count: int
+    """-1 while `restore --live` loads them."""
     fields: Sequence[Any]
     type: str | None = None
     """Of the store. Its value and tag are internal then."""
@@ -50,6 +51,10 @@ def read_items(db: Database, keys: Sequence[bytes], fields: int) -> Iterator[Sho
         return
     for item in (Shown(key, *each) for key, each in zip(keys, found, strict=True) if each):
         stored = item.fields
+        if item.field_count < 0:
+            item.type = "being restored"
+            yield item
+            continue
         if (first := shown.FIRST_FIELD.get(item.tag)) is not None:
             stored = (db.query(describe, item.key, first, max(fields, 1), size) or [()])[-1]
         if (decoded := shown.elements(item.tag, item.field_count, stored)) is not None:
@@ -75,7 +80,8 @@ def print_item(item: Shown, *, as_json: bool, with_key: bool) -> None:
             }
         )
         return
-    value = f"({item.type}, {count(item.field_count, 'element')})" if item.type else display.text(item.value)
+    elements = f", {count(item.field_count, 'element')}" * (item.field_count >= 0)
+    value = f"({item.type}{elements})" if item.type else display.text(item.value)
     print(f"{display.key_text(item.key)} = {value}" if with_key else value)
     if item.expires_ms:
         print(f"  (expires in {_duration(math.ceil(left_s))})")
@@ -83,7 +89,7 @@ def print_item(item: Shown, *, as_json: bool, with_key: bool) -> None:
         print(f"  (tag {item.tag})")
     for *name, field in item.fields:
         print(f"  {display.key_text(name[0]) + ':' if name else '-'} {display.text(field)}")
-    if more := item.field_count - len(item.fields):
+    if (more := item.field_count - len(item.fields)) > 0:
         print(f"  ({more:,} more; see --fields)")
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
+from collections.abc import Iterable
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,12 +19,13 @@ from multiraft.counts import count
 from multiraft.engine.host.saved import why_incomplete
 from multiraft.errors import MultiraftError
 from multiraft.ranges.backup.chain import Chain
-from multiraft.ranges.backup.items import PART_BYTES, PART_FIELDS, SavedItems
+from multiraft.ranges.backup.items import CALL_BYTES, PART_BYTES, PART_FIELDS, Part, SavedItems
 from multiraft.ranges.display import key_text
 from multiraft.ranges.everyday.lock import HOLDER
 from multiraft.ranges.model.functions import STANDARD
+from multiraft.ranges.model.item import INCOMPLETE
 from multiraft.ranges.model.limits import LEASE
-from multiraft.ranges.model.standard import LOAD, LOADING
+from multiraft.ranges.model.standard import LOAD, LOAD_PART, is_incomplete
 from multiraft.ranges.state.rows import Head
 from multiraft.sync import Database
 
@@ -36,6 +40,8 @@ class _Copy:
         self._db, self._saved, self._overwrite, self._dry_run = db, saved, overwrite, dry_run
         self.restored = self.existing = self.expired = self.lock_keys = 0
         self.first: list[str] = []
+        self.incomplete: list[str] = []
+        """Keys that were being restored when the backup was taken."""
         self._calls: list[tuple[Any, ...]] = []
         self._load = 0.0
         """How full the batch is."""
@@ -48,26 +54,40 @@ class _Copy:
         if 0 < head.expires <= self._now_ms:
             self.expired += 1
             return
-        for arguments, size in self._saved.parts(key, head, overwrite=self._overwrite):
-            after, value, *_, fields = arguments
-            if self._dry_run or (isinstance(after, bool) and value == head.value):
-                load = max(1 / BATCH_KEYS, size / PART_BYTES, len(fields) / PART_FIELDS)
-                if self._load + load > 1:
-                    self.flush()
-                self._calls.append((STANDARD[LOAD], key, *arguments))
-                self._load += load
-                return
-            if not self._db.call(STANDARD[LOAD], key, *arguments):
-                self._note(key, False)
-                return
-        self._note(key, True)
+        if is_incomplete(head.value, head.field_count):
+            self.incomplete.append(key_text(key))
+            return
+        parts = self._saved.parts(key, head)
+        first = next(parts)
+        if not (first.is_last or self._dry_run):
+            self._note(key, self._load_parts(key, head, chain([first], parts)))
+            return
+        load = max(
+            1 / BATCH_KEYS, (first.size + len(head.value)) / PART_BYTES, len(first.fields) / PART_FIELDS
+        )
+        if self._load + load > 1:
+            self.flush()
+        arguments = self._overwrite, head.value, head.tag, head.expires, first.fields
+        self._calls.append((STANDARD[LOAD], key, *arguments))
+        self._load += load
+
+    def _load_parts(self, key: bytes, head: Head, parts: Iterable[Part]) -> bool:
+        """Returns False if the key exists, or if another write replaces or deletes it meanwhile."""
+        after, own = self._overwrite, INCOMPLETE | secrets.randbits(30) << 32
+        for part in parts:
+            value = head.value if part.is_last or part.size + len(head.value) <= CALL_BYTES else b""
+            arguments = 0 if part.is_last else own, value, head.tag, head.expires, part.fields
+            if not self._db.call(STANDARD[LOAD_PART], key, after, *arguments):
+                return False
+            after = own  # type: ignore[assignment]  # see `load_part`
+        return True
 
     def flush(self) -> None:
         calls, self._calls, self._load, self._now_ms = self._calls, [], 0, self._db.now_ms()
         keys = [call[1] for call in calls]
         if self._dry_run:
             items = read_items(self._db, () if self._overwrite else keys, 0)
-            kept = {item.key for item in items if not item.value.startswith(LOADING)}
+            kept = {item.key for item in items if not is_incomplete(item.value, item.field_count)}
             results = [key not in kept for key in keys]
         else:
             results = self._db.batch(calls)
@@ -110,6 +130,11 @@ def restore_live(
         except MultiraftError as error:
             raise HostRefused(f"{error}; stopped after {count(copy.restored, 'key')}, run it again") from None
     _report(copy, dry_run=dry_run, as_json=as_json)
+    if copy.incomplete:
+        raise HostRefused(
+            f"skipped {count(len(copy.incomplete), 'key')}, such as {copy.incomplete[0]}, whose earlier "
+            "restore was incomplete when this backup was taken: use the backup of that restore"
+        )
 
 
 def _report(copy: _Copy, *, dry_run: bool, as_json: bool) -> None:

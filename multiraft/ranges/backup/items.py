@@ -1,21 +1,29 @@
-"""Reads the items of a backup, as calls that load them into a running database. All of it blocks."""
+"""Reads the items of a backup, in parts that can be loaded into a running database. All of it blocks."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.backup.pages import tables
 from multiraft.ranges.model.item import Pair
-from multiraft.ranges.model.limits import FIRST_KEY
-from multiraft.ranges.model.standard import LOADING
+from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY
 from multiraft.ranges.state.rows import KEY_AT, NUMBER, Head, Space
 from multiraft.types import KeyRange
 
 PART_BYTES: Final = 128 << 10
 PART_FIELDS: Final = 2000
+CALL_BYTES: Final = BYTES_MAX - (64 << 10)
+"""Of a part together with its item's value."""
+
+
+class Part(NamedTuple):
+    """Some fields of an item."""
+
+    fields: list[Pair]
+    size: int
+    is_last: bool
 
 
 class SavedItems:
@@ -37,18 +45,15 @@ class SavedItems:
             if row.startswith(prefix):
                 yield row[len(prefix) :], value
 
-    def parts(self, key: bytes, head: Head, *, overwrite: bool) -> Iterator[tuple[list[Any], int]]:
-        """The arguments of `standard.load` for each part of an item, and their size."""
-        after: bytes | bool = overwrite
-        fields, size = list[Pair](), len(key) + len(head.value)
+    def parts(self, key: bytes, head: Head) -> Iterator[Part]:
+        fields, size = list[Pair](), len(key)
         for name, value in self._fields(key, head) if head.birth else ():
-            if size + len(name) + len(value) > PART_BYTES or len(fields) >= PART_FIELDS:
-                marker = LOADING + os.urandom(8).hex().encode()
-                yield [after, marker, 0, head.expires, fields], size
-                after, fields, size = marker, [], 0
+            if fields and (size + len(name) + len(value) > PART_BYTES or len(fields) >= PART_FIELDS):
+                yield Part(fields, size, is_last=False)
+                fields, size = [], len(key)
             fields.append((name, value))
             size += len(name) + len(value)
-        if isinstance(after, bytes):  # a large field and a large value may not fit one call
-            yield [after, after, 0, head.expires, fields], size
-            fields = []
-        yield [after, head.value, head.tag, head.expires, fields], size
+        if size + len(head.value) > CALL_BYTES and fields:
+            yield Part(fields, size, is_last=False)
+            fields, size = [], len(key)
+        yield Part(fields, size, is_last=True)

@@ -11,11 +11,15 @@ from heapq import merge
 from itertools import islice
 from math import inf
 from operator import itemgetter
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from multiraft.ranges.model.limits import TIME_MAX, check_bytes
 
 Pair = tuple[bytes, bytes]
+
+INCOMPLETE: Final = 1 << 62
+"""Added to an item's number of fields while `restore --live` loads them, which no application can do. The
+item has its value meanwhile, and can be replaced or deleted. Its fields, and other changes, are refused."""
 
 
 class Effect(NamedTuple):
@@ -134,6 +138,7 @@ class Item:
             self.delete()
             return
         check_bytes(value, "a value")
+        self._check_complete()
         self._value = value
         self._writes += 1
 
@@ -144,6 +149,7 @@ class Item:
 
     @expires_ms.setter
     def expires_ms(self, when: int) -> None:
+        self._check_complete()
         self._expires_ms = _number(when, "expires_ms", TIME_MAX)
         self._writes += 1
 
@@ -154,12 +160,14 @@ class Item:
 
     @tag.setter
     def tag(self, tag: int) -> None:
+        self._check_complete()
         self._tag = _number(tag, "tag", 255)
         self._writes += 1
 
     @property
     def fields(self) -> Fields:
         """The item's fields, ordered by name."""
+        self._check_complete()
         return Fields(self)
 
     def delete(self) -> None:
@@ -169,6 +177,12 @@ class Item:
         self._changes = {}
         self._replaced = True
         self._writes += 1
+
+    def _check_complete(self) -> None:
+        if self._count >= INCOMPLETE:
+            raise RuntimeError(
+                f"key {self.key!r:.100} is being restored: wait for `restore --live`, or run it again"
+            )
 
     def _touch(self, names: Iterable[bytes]) -> None:
         if self._fields_max == inf:

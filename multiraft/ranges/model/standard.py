@@ -10,12 +10,15 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from multiraft.ranges.model.item import Item, Pair
+from multiraft.ranges.model.item import INCOMPLETE, Item, Pair
 from multiraft.ranges.model.limits import TIME_MAX
 
 PUT_TTL, INSERT, ADD, DESCRIBE, LOAD = ".put-ttl", ".insert", ".add", ".describe", ".load"
+LOAD_PART: Final = ".load-part"
 LOADING: Final = b"multiraft: incomplete restore "
-"""Starts the value of an item whose fields are still being loaded."""
+"""Starts the value of an item whose fields the command of 0.7 or earlier has not loaded completely."""
+FIELDS_MASK: Final = (1 << 32) - 1
+"""Between these bits and `INCOMPLETE`, an item's number of fields tells one load from another."""
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _FIELDS_STEP: Final = 16
 
@@ -60,9 +63,14 @@ def add(item: Item, amount: int) -> int:
 
 
 def describe(item: Item, start: bytes, count: int, size: int) -> list[Any] | None:
-    """Value, tag, expiry, version, number of fields, and from `start` about `count` or `size` of those."""
+    """Value, tag, expiry, version, number of fields, and from `start` about `count` or `size` of those.
+
+    The number is -1 while they are being restored.
+    """
     if item.value is None:
         return None
+    if item._count >= INCOMPLETE:
+        return [item.value, item.tag, item.expires_ms, item.version, -1, []]
     fields: list[Pair] = []
     while size > 0 and (some := item.fields.scan(start, limit=min(count - len(fields), _FIELDS_STEP))):
         for name, value in some:
@@ -75,15 +83,15 @@ def describe(item: Item, start: bytes, count: int, size: int) -> list[Any] | Non
 def load(
     item: Item, after: bytes | bool, value: bytes, tag: int, expires: int, fields: Sequence[Pair]
 ) -> bool:
-    """Write an item, or one part of it. Returns False if that is skipped.
+    """Write an item. Returns False if that is skipped.
 
     Args:
-        after: The value that the previous part left. For the first part, whether to overwrite.
+        after: Whether to overwrite. The command of 0.7 writes parts, and gives the value that the last left.
     """
     if isinstance(after, bytes):
         if item.value != after:
             return False
-    elif after or item.value is None or item.value.startswith(LOADING):
+    elif after or item.value is None or is_incomplete(item.value, item._count):
         item.delete()
     else:
         return False
@@ -91,3 +99,25 @@ def load(
     for name, field in fields:
         item.fields.put(name, field)
     return True
+
+
+def is_incomplete(value: bytes, field_count: int) -> bool:
+    """`field_count` is that of the item's row, or of `describe`."""
+    return not 0 <= field_count < INCOMPLETE or (field_count > 0 and value.startswith(LOADING))
+
+
+def load_part(item: Item, after: int | bool, mark: int, *rest: Any) -> bool:
+    """`load` for one part of a large item. Returns False if another write has come in between.
+
+    Args:
+        after: The `mark` of the part before. For the first part, whether to overwrite.
+        mark: `INCOMPLETE` and a random number above `FIELDS_MASK`. 0 for the last part.
+    """
+    if isinstance(after, bool):
+        is_written = load(item, after, *rest)
+    elif is_written := item._count & ~FIELDS_MASK == after and item.value is not None:
+        item._count &= FIELDS_MASK
+        load(item, item.value or b"", *rest)
+    if is_written:
+        item._count |= mark
+    return is_written
