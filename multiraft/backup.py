@@ -205,6 +205,17 @@ def extend_index(folder: Path, ids: Iterable[int], *, all_keys: bool = False) ->
         system.write_file(folder / INDEX, BytesIO(new.encode()))
 
 
+def list_expected(folder: Path, ids: Iterable[int]) -> None:
+    """Have the index demand all groups of a cluster, so that a backup of some hosts does not pass for whole.
+
+    It forgets groups without a file that were merged or dropped since an earlier host's run.
+    """
+    old = read_index(folder) or BackupIndex()
+    new = BackupIndex(frozenset([*groups_in(folder), *ids]), old.all_keys)
+    if new != old:
+        system.write_file(folder / INDEX, BytesIO(new.encode()))
+
+
 class BackupWriter:
     """Changes the directory of a backup. Its methods block, and raise OSError.
 
@@ -238,10 +249,10 @@ class BackupWriter:
         return TemporaryDirectory(prefix="adding-", dir=self.folder)
 
     def save_label(self, label: Label | None) -> None:
-        """Before the snapshots, or they could be restored without it. An unnamed database needs none."""
+        """Before the snapshots, or they could be restored without it. A plain database needs none."""
         if not range_files(self.folder):
             self.discard(())
-        if label is not None and (label.layer == MACHINES or label.application):
+        if label is not None and (label.layer == MACHINES or label.application or label.settings):
             write_label(self.folder, label.extended(read_label(self.folder) or label))
 
     def add_groups(self, staged: Mapping[int, Path], label: Label | None) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from io import BytesIO
 from pathlib import Path
 from typing import Any, Final
@@ -26,20 +26,27 @@ _LAYERS: Final = {
     DATABASE: "a database: use open_database",
 }
 _IDS: Final[Any] = deep_iterable(instance_of(int), instance_of(tuple))
+_NAMES: Final[Any] = deep_iterable(instance_of(str), instance_of(tuple))
+_LATER: Final[dict[str, object]] = {"library": "", "restored": None, "settings": {}}
+"""Fields that 0.7 neither writes nor reads. The format's number stays, so that a host can go back."""
 
 
 @attrs.frozen
 class Label:
     layer: str = attrs.field(default="", validator=in_(("", *_LAYERS)))
-    application: tuple[str, ...] = attrs.field(
-        default=(), validator=deep_iterable(instance_of(str), instance_of(tuple))
-    )
+    application: tuple[str, ...] = attrs.field(default=(), validator=_NAMES)
     """Its names, latest first. One with a colon is a factory's; the others were chosen by the user."""
     ranges: str = attrs.field(default="auto", validator=in_(("auto", "explicit")))
     created: tuple[int, ...] | None = attrs.field(default=None, validator=optional(_IDS))
     """The groups of `create_range`. Only in a backup, and in a data directory until its restore has ended."""
     sparse: bool = attrs.field(default=False, validator=instance_of(bool))
     """The keys that a backup lacks are known to have had no range."""
+    library: str = attrs.field(default="", validator=instance_of(str))
+    """The machines' `library_version`, once it is known."""
+    restored: tuple[str, ...] | None = attrs.field(default=None, validator=optional(_NAMES))
+    """The id and the path of the backup that the cluster has come from. Empty: none. None: it is unknown."""
+    settings: Mapping[str, Any] = attrs.field(factory=dict, validator=instance_of(dict), hash=False)
+    """The cluster settings that a backup has saved, and that its restore starts with."""
 
     @property
     def chosen(self) -> list[str]:
@@ -89,7 +96,7 @@ class Label:
         try:
             fields = json.loads(text)
             if fields["format"] <= FORMAT:
-                values = [fields[name] for name in attrs.fields_dict(cls)]
+                values = [(_LATER | fields)[name] for name in attrs.fields_dict(cls)]
                 return cls(*(tuple(each) if type(each) is list else each for each in values))  # type: ignore[arg-type]  # validated
         except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise ConfigError("label", f"{source} is damaged: {error!r:.100}") from None

@@ -10,7 +10,7 @@ import json
 import os
 import socket
 import textwrap
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -72,6 +72,8 @@ def check(path: str) -> None:
       multiraft config check host.toml
     """
     found = load_serve_config(path, os.environ)
+    if found.host.http is None:
+        raise ConfigError("http", "is required: the host is served there")
     notes = [*misspelled(os.environ), *_notes(found)]
     warnings = [*_warnings(found)]
     print(f"{path} {'has no mistake in it' if notes or warnings else 'is fine'}")
@@ -110,6 +112,16 @@ def _notes(found: ServeConfig) -> Iterator[str]:
         yield f"kv.peers does not include this host, {own}, so a new host would not start"
     for trouble in _lacking(found.host):
         yield f"{trouble}, so a host would not start here"
+    troubles: Iterable[str] = ()
+    if found.machines is not None:
+        from multiraft.engine.host.factory import load_factory
+
+        troubles = _refused(load_factory, found.machines, "kv.machines")
+    elif found.functions:
+        from multiraft.kv.functions import load_functions
+
+        troubles = _refused(load_functions, found.functions)
+    yield from (f"{trouble}, so a host would not start here" for trouble in troubles)
     if found.host.tls is not None:
         with suppress(ConfigError):  # told above
             if fault := own_fault(load_tls(found.host.tls), own.rpartition(":")[0]):

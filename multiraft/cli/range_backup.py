@@ -94,17 +94,8 @@ class RangeBackup:
             raise HostRefused("the backup was interrupted")
         return cbor2.loads(self._api.post_for_cbor("cluster/export", body, self._timeout_s))
 
-    def keep(self, files: Mapping[int, Path]) -> None:
-        """Resume with the files of an earlier run."""
-        for group, file in files.items():
-            self._add(_piece_in(group, file), None)
-
-    def _add(self, piece: Piece, staging: Path | None) -> None:
+    def _add(self, piece: Piece) -> None:
         for old in filter(None, [each.file for each in self.cover.add(piece)]):
-            if old.parent != staging:
-                raise HostRefused(
-                    f"ranges have changed since {old} was saved: start again with another directory"
-                )
             old.unlink()
 
     def fetch_all(self, staging: Path, say: Callable[[str], None]) -> None:
@@ -118,7 +109,7 @@ class RangeBackup:
                     except MultiraftError as error:
                         self.failed[key] = str(error).removesuffix("; the change may still have been applied")
                     else:
-                        self._add(piece, staging)
+                        self._add(piece)
                     say(f"ranges: {len(self.cover.pieces):,} of about {len(self.starts):,}")
                 failures = failures + 1 if len(self.failed) == len(keys) else 0
                 if not keys or failures + 1 >= ATTEMPTS:

@@ -25,6 +25,7 @@ from multiraft.kv.config import (
     misspelled,
     read_tables,
     serve_config,
+    with_own_peer,
 )
 from multiraft.logs import LEVELS, get_logger, log_to_stderr
 from multiraft.runtime.exception_groups import ungrouped
@@ -83,6 +84,11 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     callback=lambda _context, _option, names: [*names] or None,
     help="With --machines: a name that keeps out other applications. Repeat it for former names.",
 )
+@click.option(
+    "--library-version",
+    metavar="VERSION",
+    help="With --machines: change the cluster's version of SQLite, or another library. Stop all hosts first.",
+)
 @click.option("--data-dir", help="Data directory. Created if missing.")
 @click.option(
     "--peers", metavar="HOST:PORT,...", help="Listen addresses of the initial hosts; the same list on each."
@@ -107,7 +113,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     "`multiraft join` or `multiraft host replace`.",
 )
 @click.option(
-    "--restore", metavar="DIR", help="Start a new cluster from this backup. Ignored once the host has data."
+    "--restore", metavar="DIR", help="Start a new cluster from this backup. A host with other data refuses."
 )
 @click.option(
     "--hosts",
@@ -176,6 +182,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 same += [f"--functions={module}" for module in wanted.functions]
                 same += [] if wanted.machines is None else [f"--machines={wanted.machines}"]
                 same += [f"--application={name}" for name in wanted.application]
+                same += [f"--library-version={each}" for each in filter(None, [wanted.library_version])]
                 options |= {name: getattr(wanted.host, name) for name in (*COUNTED, "probe_http")}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)
@@ -267,9 +274,10 @@ def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:
     if "sample" in given:
         told |= {"sample": os.path.abspath(given["sample"]), "boundaries": None}
     if given.get("redis_password_file"):
-        told |= {"redis_password_file": os.path.abspath(given["redis_password_file"]), "redis_password": None}
+        file = os.path.abspath(os.path.expanduser(given["redis_password_file"]))
+        told |= {"redis_password_file": file, "redis_password": None}
     folder = os.getcwd() if path is None else os.path.dirname(os.path.abspath(path))
-    return serve_config(config, attrs.evolve(kv, **told), folder)
+    return serve_config(config, attrs.evolve(with_own_peer(kv, config, os.environ), **told), folder)
 
 
 def _joined(join: str | None) -> bool | list[str]:

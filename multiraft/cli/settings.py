@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from multiraft.config import setting_of
+from multiraft.config import HostConfig, typed_setting
 from multiraft.errors import ConfigError
 from multiraft.units import parse_size, setting_value
 
@@ -33,7 +33,7 @@ def _read(_: click.Context, __: click.Parameter, pairs: tuple[str, ...]) -> dict
         name, separator, value = pair.partition("=")
         if not separator:
             raise click.BadParameter(f"{pair!r} is not FIELD=VALUE")
-        settings[name.strip()] = setting_value(name.strip(), setting_of(value))
+        settings[name.strip()] = setting_value(name.strip(), typed_setting(HostConfig, name.strip(), value))
     return settings
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -17,13 +17,16 @@ from multiraft.cluster.model.arguments import (
     check_group,
     check_range,
     checked_pairs,
+    partly_applied,
     raw_idempotency_key,
 )
 from multiraft.cluster.scans import Part, Parts
 from multiraft.config import TlsConfig
-from multiraft.database_errors import Abort
+from multiraft.database_errors import Abort, unless_aborted
 from multiraft.entries import RangeEntries
-from multiraft.errors import OutcomeUnknown
+from multiraft.error_kinds import Kind, kind_of
+from multiraft.errors import MultiraftError, OutcomeUnknown, ProposalDropped
+from multiraft.records import UNKNOWN_REQUEST
 from multiraft.remote import wire
 from multiraft.remote.driver import Driver, TrioDriver
 from multiraft.remote.failures import Failed, uncertain
@@ -78,6 +81,10 @@ async def connected_cluster(remote: Remote) -> AsyncIterator[ClusterClient]:
         yield ClusterClient(lambda: hosts)
 
 
+class _OverPost(Exception):
+    """A proposal without an idempotency key was not sent, because its link has no WebSocket."""
+
+
 class ClusterClient:
     """Made by `connect_cluster`. The calls are those of `Cluster`.
 
@@ -99,24 +106,68 @@ class ClusterClient:
         check_bytes(key)
         check_bytes(data, "a proposal")
         if idempotency_key is None:
-            return self._result(await self._send_once(requests.Propose(key, data, None)))
+            try:
+                return self._result(await self._send_once(requests.Propose(key, data, None)))
+            except _OverPost:
+                pass
+            return (await self._propose_over_post([(key, data)]))[0]
         request = requests.Propose(key, data, raw_idempotency_key(idempotency_key))
         return self._result(await self._hosts().resend(request, is_idempotent=True))
 
     async def propose_many(self, proposals: Iterable[tuple[bytes, bytes]]) -> list[Any]:
         """Propose several `(key, data)` pairs and return their results in order.
 
-        Proposals for one key apply in order. If one fails, as in `propose`, others may still be applied.
+        Proposals for one key apply in order. If one fails while others may be applied, its error is also an
+        `OutcomeUnknown`.
         """
         results, aborted = [], None
         for window in _windows(checked_pairs(proposals)):
             try:
-                results += self._result(await self._send_once(requests.ProposeMany(window)))
+                results += await self._propose_window(window)
             except Abort as error:  # it undoes only its own proposal, wherever the windows end
                 aborted = aborted or error
+            except MultiraftError as error:
+                if results or aborted:
+                    raise partly_applied(error) from None
+                raise
         if aborted is not None:
             raise aborted
         return results
+
+    async def _propose_window(self, pairs: list[tuple[bytes, bytes]]) -> Any:
+        with suppress(_OverPost):
+            return self._result(await self._send_once(requests.ProposeMany(pairs)))
+        return await self._propose_over_post(pairs)
+
+    async def _propose_over_post(self, pairs: list[tuple[bytes, bytes]]) -> Any:
+        """With idempotency keys, because a proxy that loses a reply may send the request to another host."""
+        request = requests.ProposeOnce(pairs, os.urandom(requests.ONCE_BYTES))
+        try:
+            try:
+                return self._result(await self._hosts().resend(request, is_idempotent=True))
+            except TypeError as error:
+                if str(error) != UNKNOWN_REQUEST:
+                    raise
+            return await self._propose_each(pairs)
+        except ProposalDropped as error:
+            if kind_of(error) is not Kind.NO_RECEIPTS:
+                raise
+            raise ProposalDropped(
+                f"{error}. This client needs them because it has no WebSocket, and a proxy may repeat a "
+                "POST: let WebSockets pass, or add that method"
+            ) from None
+
+    async def _propose_each(self, pairs: list[tuple[bytes, bytes]]) -> list[Any]:
+        """For a host of 0.7."""
+        results = []
+        for key, data in pairs:
+            try:
+                results.append(await self.propose(key, data, idempotency_key=os.urandom(requests.ONCE_BYTES)))
+            except Abort as error:
+                results.append(error.as_result())
+            except MultiraftError as error:
+                raise partly_applied(error) if results else error from None
+        return [*map(unless_aborted, results)]
 
     async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
         """Query the range that owns `key`: linearizably, or from the nearest replica if `stale`."""
@@ -182,6 +233,8 @@ class ClusterClient:
                 if time.monotonic() > link.answered_at + QUIET_S:
                     await link.call(Request(Ping(), CALLS, retry.attempt_s))
                     link.answered_at = time.monotonic()
+                if link.frames is None and isinstance(message, (requests.Propose, requests.ProposeMany)):
+                    raise _OverPost
                 is_sent = True
                 result = await link.call(Request(message, CALLS, retry.attempt_s, retry.wait_s))
             except Failed as failure:

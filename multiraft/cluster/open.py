@@ -13,11 +13,12 @@ import trio
 from multiraft.admin.open import open_with
 from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.labels import check_start, record
+from multiraft.cluster.bootstrap.library import LibraryGuard
 from multiraft.cluster.bootstrap.node import Node
 from multiraft.cluster.bootstrap.peers import PeersConfig
 from multiraft.cluster.cluster import Cluster as Cluster
 from multiraft.cluster.cluster import Part as Part
-from multiraft.cluster.machine.machines import guarded, machines_of
+from multiraft.cluster.machine.machines import machines_of
 from multiraft.cluster.model.config import ClusterConfig
 from multiraft.config import HostConfig
 from multiraft.engine.host.factory import AnyFactory
@@ -51,7 +52,8 @@ async def open_cluster(config: ClusterConfig, machines: AnyFactory) -> AsyncIter
 
     Raises:
         ClusterMismatch: A host in `join` belongs to another cluster or application.
-        ConfigError: The data directory or the backup is another application's.
+        ConfigError: The data directory or the backup is another application's, the data is not that of
+            `restore`, or the machines have another `library_version` than the cluster.
         MultiraftError: Any error of `open_host`.
     """
     require_trio("open_cluster")
@@ -84,7 +86,7 @@ async def open_node(
     nodes: list[Node] = []
 
     def node_of(host: Host) -> Node:
-        host.upper.attach_label(own)  # first: a node answers other hosts at once
+        library.attach(host, own)  # first: a node answers other hosts at once
         return Node(host, config, kind, report)
 
     def serve(app: HttpApp, host: Host, guard: Guard) -> None:
@@ -102,12 +104,20 @@ async def open_node(
     if isinstance(threads, int) and threads > config.host.machine_threads:
         config = attrs.evolve(config, host=attrs.evolve(config.host, machine_threads=threads))
     own_http |= isinstance(config, PeersConfig)
-    wrap = partial(machines_of, wrap=guarded if kind == PROGRAM else lambda machine: machine)
+    wanted = config.library_version if isinstance(config, ClusterConfig) else None
+    library = LibraryGuard(own, config.host.data_dir, wanted)
+    if kind == PROGRAM:
+        await run_in_thread(library.check_factory, machines)
+    wrap = partial(machines_of, wrap=library.wrap if kind == PROGRAM else lambda machine: machine)
     opener = open_host if own_http else partial(open_with, install=serve)
     async with opener(config.host, machines, wrap=wrap) as host:
         node = nodes[0] if nodes else node_of(host)
-        async with node.running(), _labelling(node):
+        await library.check_change(node.cluster.router)
+        async with node.running(), _labelling(node), trio.open_nursery() as nursery:
+            if kind == PROGRAM:
+                nursery.start_soon(library.run, node.cluster.router)
             yield node
+            nursery.cancel_scope.cancel()
 
 
 async def checked_label(config: ClusterConfig | PeersConfig, layer: str) -> Label:

@@ -9,6 +9,7 @@ from multiraft.records import Record
 from multiraft.remote.messages import Message
 
 PAIRS_MAX: Final = 4096
+ONCE_BYTES: Final = 16
 
 
 class _AtKey(Message):
@@ -36,6 +37,15 @@ class ProposeMany(Message, method="propose_many"):
 
     def machine_keys(self) -> Iterable[bytes]:
         return (key for key, _ in self.pairs)
+
+
+class ProposeOnce(ProposeMany, method="propose_once"):
+    """For POST, which a proxy may repeat. `once` is random, and makes an idempotency key for each pair."""
+
+    once: bytes
+
+    def is_valid(self) -> bool:
+        return super().is_valid() and len(self.once) == ONCE_BYTES
 
 
 class Query(_AtKey, method="query"):
@@ -94,7 +104,7 @@ class ListTenants(Message, method="tenants"):
 
 
 REQUESTS: Final = (
-    *(Propose, ProposeMany, Query, QueryPart, FindEnd, Entries),
+    *(Propose, ProposeMany, ProposeOnce, Query, QueryPart, FindEnd, Entries),
     *(CreateRange, DropRange, OpenExport, ReadExport, ListTenants),
 )
 

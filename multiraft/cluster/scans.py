@@ -9,6 +9,7 @@ import attrs
 
 from multiraft.cluster.model.arguments import check_bytes
 from multiraft.cluster.routing.wire import plain
+from multiraft.errors import RangeChanged
 
 
 @attrs.frozen
@@ -19,7 +20,7 @@ class Part:
     end: bytes | None
     """The exclusive end, or None for the last range."""
     answer: Any
-    """The query result. Ignore any keys outside `start` and `end`; other parts cover them."""
+    """The query result. With a fixed request, that of the whole range."""
 
 
 class Parts:
@@ -39,6 +40,8 @@ class Parts:
         self._ask, self._guess, self._end = ask, guess, end
         self._request = request if callable(request) else plain(request)
         self._at: bytes | None = start
+        self._answered = b""
+        """Where the last part has ended."""
 
     def __aiter__(self) -> Self:
         return self
@@ -49,8 +52,15 @@ class Parts:
                 end, *found = await self._ask_within(at, _lower(self._end, await self._guess(at)))
             else:
                 end, *found = await self._ask(at, self._request)
+                if found[1:] and found[1] < self._answered:
+                    why = (
+                        f"the range of key {at!r} was merged with one that has answered: scan again, or give "
+                        "a function that makes the request from each part's bounds"
+                    )
+                    raise RangeChanged(why, found[2], None)
             self._at = end
             if found:
+                self._answered = end or b""
                 return Part(at, _lower(self._end, end), found[0])
         raise StopAsyncIteration
 

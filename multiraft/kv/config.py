@@ -31,8 +31,10 @@ from multiraft.config import (
     no_such_field,
     normalize_address,
     overridden,
+    placed,
     read_token,
     read_toml,
+    setting_of,
 )
 from multiraft.errors import ConfigError
 from multiraft.kv.ranges import Ranges, decode_key
@@ -71,6 +73,18 @@ def _one(kind: type, what: str) -> Callable[[Any, attrs.Attribute[Any], Any], No
 def _strings(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
     if value is not None and not (isinstance(value, list) and all(isinstance(each, str) for each in value)):
         raise ConfigError(f"kv.{attribute.name}", "must be a list of strings")
+
+
+def _stripped(value: Any) -> Any:
+    """As the options take the addresses between their commas."""
+    if not isinstance(value, list):
+        return value
+    return [each.strip() if isinstance(each, str) else each for each in value]
+
+
+def _peers(_: Any, __: attrs.Attribute[Any], value: Any) -> None:
+    for each in value or ():
+        dialable(each, "kv.peers")
 
 
 def _http_token(_: Any, __: attrs.Attribute[Any], value: Any) -> None:
@@ -123,11 +137,11 @@ class KvTable:
     boundaries: list[str] | None = attrs.field(default=None, validator=_strings)
     """Initial boundaries, percent-encoded. Like `sample`, needed only for such an older store. Default: none.
     """
-    peers: list[str] | None = attrs.field(default=None, validator=_strings)
+    peers: list[str] | None = attrs.field(default=None, converter=_stripped, validator=[_strings, _peers])
     """Advertised addresses of the initial hosts, including this one; the same list on each. Default: this
     host alone.
     """
-    join: bool | list[str] = attrs.field(default=False, validator=_joined)
+    join: bool | list[str] = attrs.field(default=False, converter=_stripped, validator=_joined)
     """Listen addresses of any hosts in the cluster to join, or true to start empty and join groups manually.
     Default: off.
     """
@@ -147,6 +161,9 @@ class KvTable:
     application: str | list[str] | None = None
     """With `machines`: the application's name, or a list of it and former names. The data directories,
     clusters and backups of other applications are refused. Default: it is known by its factory."""
+    library_version: str | None = attrs.field(default=None, validator=_one(str, "not a string"))
+    """With `machines`: changes the cluster's version of their library, such as SQLite, to this one. Stop all
+    hosts first. Default: it stays, and a host with another version refuses to start."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
     """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
     Default: none, so any client that reaches `http` can read and write keys."""
@@ -197,7 +214,9 @@ class KvTable:
         if self.http_token_file is not None:
             if token is not None:
                 raise ConfigError("kv.http_token_file", "cannot be given together with http_token")
-            token = read_token(os.path.join(folder, self.http_token_file), "kv.http_token_file")
+            token = read_token(
+                placed(self.http_token_file, "kv.http_token_file", folder), "kv.http_token_file"
+            )
         return HttpAccess(token=token, allowed_hosts=self.http_allowed_hosts or ())
 
     def redis_port(self, folder: str) -> RedisPort | None:
@@ -216,7 +235,7 @@ class KvTable:
             raise ConfigError("kv.redis_password_file", "cannot be given together with redis_password")
         password = self.redis_password
         if self.redis_password_file is not None:
-            password = read_password(os.path.join(folder, self.redis_password_file))
+            password = read_password(placed(self.redis_password_file, "kv.redis_password_file", folder))
         split = bool(self.redis_split_transactions)
         return RedisPort(
             address=self.redis, password=password, split_transactions=split, advertise=self.redis_advertise
@@ -231,7 +250,7 @@ class KvTable:
                 raise ConfigError("kv.boundaries", getattr(error, "reason", str(error))) from None
         if self.sample is None:
             return Ranges.even(self.groups)
-        path = os.path.join(folder, self.sample)
+        path = placed(self.sample, "kv.sample", folder)
         groups = EARLIER_GROUPS if self.groups == DEFAULT_GROUPS else self.groups
         try:
             with open(path, "rb") as file:
@@ -264,8 +283,8 @@ class RedisPort:
 
 
 def read_password(path: str) -> str:
-    """The first line of the file at `path`. Blocks on the disk. Raises: ConfigError."""
-    password = read_text(path, "kv.redis_password_file")[:4096].partition("\n")[0]
+    """The first line of the file, without the white space around it. Blocks. Raises: ConfigError."""
+    password = read_text(path, "kv.redis_password_file")[:4096].partition("\n")[0].strip()
     if not password:
         raise ConfigError("kv.redis_password_file", f"the first line of {path} is empty")
     return password
@@ -287,6 +306,7 @@ class ServeConfig:
     machines: str | None = None
     explicit_ranges: bool = False
     application: tuple[str, ...] = ()
+    library_version: str | None = None
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -306,7 +326,16 @@ def load_serve_config(path: str | os.PathLike[str], environ: Mapping[str, str] |
         ConfigError: The file cannot be read, is not TOML, or a field is unknown or wrong.
     """
     values, kv = read_tables(path, environ)
-    return serve_config(config_from(values), kv, os.path.dirname(os.path.abspath(path)))
+    host = config_from(values)
+    return serve_config(host, with_own_peer(kv, host, environ or {}), os.path.dirname(os.path.abspath(path)))
+
+
+def with_own_peer(kv: KvTable, host: HostConfig, environ: Mapping[str, str]) -> KvTable:
+    """A variable with commas may list only the other hosts, as `--peers` may."""
+    text, own = environ.get("MULTIRAFT_KV_PEERS"), normalize_address(host.advertise or host.listen)
+    if text is None or isinstance(setting_of(text), list) or own in map(normalize_address, kv.peers or [own]):
+        return kv
+    return attrs.evolve(kv, peers=[own, *(kv.peers or ())])
 
 
 def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
@@ -325,6 +354,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
         machines=kv.machines,
         explicit_ranges=explicit,
         application=application_names(kv.application),
+        library_version=kv.library_version,
     )
 
 

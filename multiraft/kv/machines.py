@@ -52,6 +52,7 @@ async def open_machines(
         boundaries=wanted.ranges.boundaries,
         ranges="explicit" if wanted.explicit_ranges else "auto",
         restore=restore,
+        library_version=wanted.library_version,
         application=(*_factory_names(wanted.machines, machines), *wanted.application),
         **attrs.asdict(wanted.site),
     )

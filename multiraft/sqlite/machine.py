@@ -12,8 +12,12 @@ import attrs
 import cbor2
 
 from multiraft.database_errors import Abort
+from multiraft.errors import StorageFailed
 from multiraft.interfaces import StateMachine
+from multiraft.runtime.library_version import library_of
+from multiraft.runtime.moment import Moment, Terms
 from multiraft.sqlite import rebuilds, uploads
+from multiraft.sqlite.builds import own_build
 from multiraft.sqlite.call import FIRST, Again, Call, Modes
 from multiraft.sqlite.codes import SEARCH_INDEX, WRONG_SQL, code_of, is_search_mismatch
 from multiraft.sqlite.connection import VALUE_BYTES, Connection
@@ -43,10 +47,10 @@ class SqliteMachine(StateMachine):
     """
 
     max_steps: int = 100_000_000
-    """Steps of SQLite's virtual machine for one call: a few seconds. It must be equal on all hosts."""
+    """Steps of SQLite's virtual machine for one call: a few seconds. A write has its proposer's limit."""
 
     max_bytes: int = 128 << 20
-    """What one call may fetch, and by how much it may grow the file. It must be equal on all hosts."""
+    """What one call may fetch, and by how much it may grow the file. A write has its proposer's limit."""
 
     min_machine_threads: int = 4
     """A cluster's host has at least so many `machine_threads`, so that a slow call delays no other range."""
@@ -57,10 +61,12 @@ class SqliteMachine(StateMachine):
     shares_store = False
     snapshot_on_demand = True
     library_version = f"SQLite {sqlite3.sqlite_version}"
+    _multiraft_library_build = own_build()
 
     def __init__(self, group_id: GroupId, data_dir: Path) -> None:
         self.__file = File(f"{Path(data_dir).absolute()}/sqlite/{group_id}.sqlite3")
         self.__damage: Exception | None = None
+        self.__library = library_of(type(self))
 
     def write(self, db: sqlite3.Connection, entry: Entry) -> object:
         """Apply one proposal, as one transaction, and return its result. It runs on every replica.
@@ -74,6 +80,9 @@ class SqliteMachine(StateMachine):
         """Answer a query. It can change nothing. After an error in the SQL, `query` raises `Abort`."""
         raise NotImplementedError(f"{type(self).__name__} has no read method")
 
+    def _multiraft_terms(self) -> Terms:
+        return Terms(self.__library, self.max_steps, self.max_bytes)
+
     @property
     def applied_index(self) -> int:  # type: ignore[override]  # the engine only reads it
         return self.__file.applied_index
@@ -83,6 +92,11 @@ class SqliteMachine(StateMachine):
             raise self.__damage
         results = []
         for entry in entries:
+            if (terms := terms_of(entry)) and terms.library != self.__library:
+                raise StorageFailed(
+                    f"entry {entry.index} must be applied with {terms.library}, and this host has "
+                    f"{self.__library}: see 'Another version of SQLite' in docs/upgrading.md"
+                )
             try:
                 result = self.__write(entry)
             except Abort as abort:
@@ -147,22 +161,23 @@ class SqliteMachine(StateMachine):
         if time.thread_time() < call.statement_began_s + QUICK_S:
             return True
         written = self.__file.wal_bytes() + CACHE_BYTES
-        if call.growth_bytes <= 2 * self.max_bytes:
-            return written >= self.max_bytes // 2
+        if call.growth_bytes <= 2 * call.bytes_max:
+            return written >= call.bytes_max // 2
         if written + VALUE_BYTES >= call.growth_bytes and self.__file.free_bytes() > VALUE_BYTES:
             raise Abort(TOO_LARGE) from None
         return False
 
     def __call(self, entry: Entry | None, modes: Modes) -> Call:
-        return Call(entry is None, self.max_steps, self.max_bytes, modes, getattr(entry, "moment", None))
+        limits = terms_of(entry) or self
+        return Call(entry is None, limits.max_steps, limits.max_bytes, modes, getattr(entry, "moment", None))
 
     def __attempt(self, entry: Entry, call: Call, *, in_memory: bool) -> object:
         with self.__file.connection(with_counters=call.has_new_rules) as db:
             if in_memory:
                 db.own_script("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")
             # The limit of an earlier call is no higher than this one's, and mostly high enough.
-            if call.modes.is_exact or db.growth_bytes != self.max_bytes:
-                db.limit_growth(self.max_bytes)
+            if call.modes.is_exact or db.growth_bytes != call.bytes_max:
+                db.limit_growth(call.bytes_max)
             if not call.modes.keys_off:
                 return self.__transaction(db, entry, call, in_memory=in_memory)
             db.enforce_keys(is_on=False)
@@ -197,12 +212,13 @@ class SqliteMachine(StateMachine):
 
     def __load(self, entry: Entry, upload: Upload) -> None:
         """In one transaction, so a crash leaves the old database or the new one, each with its own index."""
+        has_terms = terms_of(entry) is not None
         with self.__file.connection() as db, self.__file.scratch() as path:
-            new, has_receipts = uploads.assemble(db, upload, path)
+            new, has_receipts = uploads.assemble(db, upload, path, has_terms=has_terms)
             try:
                 _begin(new, entry)
                 if not has_receipts:  # or a late repeat of an earlier write would be applied again
-                    uploads.copy_receipts(db, new)
+                    uploads.copy_receipts(db, new, has_terms=has_terms)
                 _commit(new, entry, None)
                 db.limit_growth(None)
                 new.copy_to(db)
@@ -271,6 +287,12 @@ class SqliteMachine(StateMachine):
 
     def close(self) -> None:
         self.__file.close()
+
+
+def terms_of(entry: Entry | None) -> Terms | None:
+    """None until all hosts are upgraded. Only an entry with terms may do what a host of 0.7 would not."""
+    moment: Moment | None = getattr(entry, "moment", None)
+    return None if moment is None else moment.terms
 
 
 def _begin(db: Connection, entry: Entry) -> None:

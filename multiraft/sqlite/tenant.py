@@ -35,7 +35,8 @@ from multiraft.errors import (
 )
 from multiraft.runtime.threads import run_in_thread
 from multiraft.sqlite import transfer
-from multiraft.sqlite.tenants import HELLO
+from multiraft.sqlite.notes import script_digest
+from multiraft.sqlite.tenants import HELLO, SCRIPTS
 from multiraft.sqlite.uploads import INTERRUPTED
 
 P = ParamSpec("P")
@@ -146,18 +147,20 @@ class Tenant:
         return await self._query(sql, parameters, stale=stale)
 
     @_awaited_or_blocking
-    async def migrate(self, scripts: Sequence[str]) -> int:
+    async def migrate(self, scripts: Sequence[str], *, accept_edits: bool = False) -> int:
         """Run the scripts beyond `PRAGMA user_version`, each as one transaction, and return the new version.
 
-        Any number of clients may call this at once, and each script runs once.
+        Any number of clients may call this at once, and each script runs once. It raises `Abort` if a script
+        that has run is no longer at its place in the list. Pass `accept_edits` if that is only an edit.
         """
         is_list = isinstance(scripts, Sequence) and not isinstance(scripts, str)
         if not (is_list and all(isinstance(each, str) for each in scripts)):
             raise TypeError("migrate takes a list of scripts, each a str")
-        version = await self._version()
-        while version < len(scripts):
+        digests = [*map(script_digest, scripts)]
+        # After each script too, because another client may have run its own in that place.
+        while (version := await self._checked_version(digests, accept_edits=accept_edits)) < len(scripts):
             try:
-                version = await self._migrate(version + 1, scripts[version])
+                await self._migrate(version + 1, scripts[version])
             except Abort as error:
                 error.add_note(f"in migration {version + 1} of the tenant {self.name!r}")
                 raise
@@ -269,6 +272,25 @@ class Tenant:
         [(version,)] = (await self._query("PRAGMA user_version")).rows
         if version < 0:
             raise Abort(f"PRAGMA user_version is {version}: set it to the number of scripts that have run")
+        return int(version)
+
+    async def _checked_version(self, digests: list[str], *, accept_edits: bool) -> int:
+        """Compare the scripts that have run with these, and have the tenant note those that it lacks."""
+        await self._greet()
+        try:
+            version, known = await self._ask(self._cluster.query, self._key, SCRIPTS)
+        except Abort:  # a host of 0.7; any other cause recurs
+            return await self._version()
+        if version < 0:
+            return await self._version()
+        others = [number for number, each in enumerate(digests[:version], 1) if known.get(number) != each]
+        if not accept_edits and (changed := [number for number in others if number in known]):
+            raise Abort(
+                f"script {changed[0]} is not the one that the tenant {self.name!r} has run. Only append to "
+                "the list. If it was only edited, pass accept_edits=True"
+            )
+        if others:
+            await self._propose_once("migrate", 0, " ".join(digests[:version]))
         return int(version)
 
     async def _migrate(self, version: int, script: str) -> Any:

@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from typing import Any, Final, cast
 
 from multiraft import cbor
 from multiraft.database_errors import Abort
 from multiraft.errors import LaterVersion
-from multiraft.sqlite import uploads
+from multiraft.runtime.moment import Terms
+from multiraft.sqlite import notes, uploads
 from multiraft.sqlite.connection import Connection
-from multiraft.sqlite.machine import SqliteMachine
+from multiraft.sqlite.machine import SqliteMachine, terms_of
 from multiraft.sqlite.uploads import Load, Upload
 from multiraft.types import Entry
 
 HELLO: Final = "multiraft.sqlite:Tenants"
 """A query, and its own answer. It keeps a `Tenant` from stopping another machine with its proposals."""
+SCRIPTS: Final = "scripts"
+"""A query for the tenant's version, and the digests of its scripts by their numbers."""
+ONLY_FOR_ITS_CALL: Final = re.compile(
+    r"""(?ix) \s* PRAGMA \s+ (?:main\.)? (
+        foreign_keys \s* [=(] \s* ['"]? (off|no|false|0)
+        | legacy_alter_table \s* [=(] \s* ['"]? (on|yes|true|1)
+    ) ['"]? \s* \)? [\s;]*"""
+)
 
 
 class Tenants(SqliteMachine):
@@ -25,6 +35,8 @@ class Tenants(SqliteMachine):
 
     def check_proposal(self, data: bytes) -> None:
         match cbor.loads(data):
+            case ["batch", [[str(sql), _]]] if ONLY_FOR_ITS_CALL.fullmatch(sql):
+                raise Abort("this pragma holds only within its call: put it into a batch with the statements")
             case ["batch", list()] | ["migrate", int(), str() | [bytes(), int()]]:
                 return
             case ["part", bytes(), int(), bytes(part)] if part:
@@ -41,7 +53,7 @@ class Tenants(SqliteMachine):
                 ours.begin_batch()
                 return [_run(db, each) for each in statements]
             case ["migrate", version, script]:
-                return self._migrate(ours, version, script)
+                return self._migrate(ours, version, script, terms_of(entry))
             case ["part", upload_id, offset, data]:
                 uploads.add_part(ours, upload_id, offset, data)
             case ["cancel", upload_id]:
@@ -56,6 +68,9 @@ class Tenants(SqliteMachine):
         if request == HELLO:
             return HELLO
         self._check_range()
+        if request == SCRIPTS:
+            ours = cast("Connection", db)
+            return [ours.own("PRAGMA user_version"), notes.script_digests(ours)]
         return _run(db, request)
 
     def _check_range(self) -> None:
@@ -65,13 +80,16 @@ class Tenants(SqliteMachine):
                 "start the cluster with --groups 0, or drop the range"
             )
 
-    def _migrate(self, db: Connection, version: int, script: str | list[Any]) -> int:
+    def _migrate(self, db: Connection, version: int, script: str | list[Any], terms: Terms | None) -> int:
         current = int(db.own("PRAGMA user_version"))
+        if terms and version == 0 and isinstance(script, str):  # the digests of scripts that have run
+            for number, digest in enumerate(script.split()[: max(current, 0)], 1):
+                notes.note(db, number, digest)
         if version > current + 1:
             raise Abort(f"migration {current + 1} must come first")
         if not isinstance(script, str):
             upload = Upload(*script)
-            if upload.size > self.max_bytes:
+            if upload.size > (terms or self).max_bytes:
                 raise Abort("the script has over max_bytes: make a file of it, and load that instead")
             script = b"".join(uploads.parts(db, upload)).decode(errors="replace") if version > current else ""
             uploads.remove(db, upload.id)
@@ -80,6 +98,8 @@ class Tenants(SqliteMachine):
         setting = f"PRAGMA user_version = {version:d}"
         db.execute(setting)  # first too, so that the script has the limits of a migration
         db.executescript(script).execute(setting)
+        if terms:
+            notes.note(db, version, notes.script_digest(script))
         return version
 
 

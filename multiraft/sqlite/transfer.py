@@ -17,6 +17,8 @@ from multiraft.runtime import system
 from multiraft.sqlite import rules
 from multiraft.sqlite.connection import PAGE_BYTES
 from multiraft.sqlite.files import APPLICATION_ID
+from multiraft.sqlite.indexes import COMPUTED_INDEXES
+from multiraft.sqlite.notes import APPLICATION
 from multiraft.sqlite.text import quoted
 from multiraft.sqlite.uploads import PARTS, why_unfit
 
@@ -24,13 +26,6 @@ HEADER_BYTES: Final = 100
 UNSAFE: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA secure_delete = OFF;"
 """For a scratch file."""
 STATISTICS: Final = tuple(f"sqlite_stat{number}" for number in (1, 2, 3, 4))
-COMPUTED_INDEXES: Final = """
-SELECT DISTINCT i.name, i.partial
-FROM sqlite_master t, pragma_index_list(t.name) i, pragma_index_info(i.name) c
-WHERE t.type = 'table' AND t.rootpage AND (
-    i.partial OR c.cid = -2 OR c.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2)
-)"""
-"""Those with a condition, an expression or a virtual column."""
 
 
 def check_target(path: Path) -> None:
@@ -80,7 +75,7 @@ def prepare_load(source: Path, key: bytes, scratch: Path) -> Path:
             _strip(db, keeps_receipts=readable != source)
             if (reason := why_unfit(db)) is not None:
                 raise sqlite3.DatabaseError(reason)
-            for index in outdated:
+            for index in outdated:  # hosts do that too, once all are upgraded
                 db.execute(f"REINDEX main.{quoted(index)}")
     except (sqlite3.Error, SnapshotInvalid, UnicodeDecodeError) as error:
         raise Abort(f"{source} cannot be loaded: {error}") from None
@@ -109,8 +104,10 @@ def _opened(path: Path) -> sqlite3.Connection:
     # In WAL mode even a reader creates files, and only a writer removes them again.
     if Path(f"{path}-wal").exists():
         options = "mode=ro"
-    else:
-        options = "mode=rw" if os.access(path.parent, os.W_OK) else "immutable=1"
+    elif os.access(path.parent, os.W_OK):
+        options = "mode=rw"
+    else:  # SQLite refuses a file that needs its journal, unless it is told that the file is immutable
+        options = "mode=ro" if Path(f"{path}-journal").exists() else "immutable=1"
     return sqlite3.connect(f"{path.as_uri()}?{options}", uri=True, isolation_level=None)
 
 
@@ -150,6 +147,7 @@ def _strip(db: sqlite3.Connection, *, keeps_receipts: bool) -> None:
     """Remove a replica's own tables, and statistics, with which replicas could choose different plans."""
     db.executescript(UNSAFE + "".join(f"DROP TABLE IF EXISTS {each};" for each in STATISTICS))
     if db.execute("PRAGMA application_id").fetchone() == (APPLICATION_ID,):
+        noted = db.execute("SELECT data FROM multiraft_receipts WHERE id = ?", [APPLICATION]).fetchall()
+        db.execute(f"PRAGMA application_id = {noted[0][0] if noted else 0:d}")
         receipts = "DROP INDEX multiraft_expiry" if keeps_receipts else "DROP TABLE multiraft_receipts"
         db.executescript(f"DROP TABLE multiraft_state; DROP TABLE IF EXISTS {PARTS}; {receipts}")
-    db.execute("PRAGMA application_id = 0")

@@ -13,16 +13,19 @@ from hashlib import sha256
 from typing import Final
 
 import attrs
+import cbor2
 
 from multiraft.database_errors import Abort
 from multiraft.errors import StorageFailed
-from multiraft.sqlite import rules
+from multiraft.sqlite import notes, rules
 from multiraft.sqlite.codes import WRONG_SQL, code_of
 from multiraft.sqlite.connection import PAGE_BYTES, Connection
 from multiraft.sqlite.files import OWN_TABLES, RECEIPTS, check_pages
+from multiraft.sqlite.indexes import rebuild_computed
 
 PARTS: Final = "multiraft_upload"
 INTERRUPTED: Final = "another load or migration of this tenant came in between: try again"
+UNDONE: Final = "this idempotency key was used before a load replaced the database: use a new one"
 
 
 @attrs.frozen
@@ -76,10 +79,11 @@ def parts(db: Connection, upload: Upload) -> Iterator[bytes]:
         raise StorageFailed("the parts of an upload are damaged in this replica")
 
 
-def assemble(db: Connection, upload: Upload, path: str) -> tuple[Connection, bool]:
+def assemble(db: Connection, upload: Upload, path: str, *, has_terms: bool) -> tuple[Connection, bool]:
     """Write the uploaded database to `path`, with our tables. Raises: Abort.
 
-    Also returns whether it has brought receipts, as one from a backup does.
+    Also returns whether it has brought receipts, as one from a backup does. Without `has_terms` it does only
+    what a host of 0.7 does.
     """
     with open(path, "wb") as file:
         file.writelines(parts(db, upload))
@@ -88,11 +92,17 @@ def assemble(db: Connection, upload: Upload, path: str) -> tuple[Connection, boo
             if (reason := why_unfit(reader)) is not None:
                 raise Abort(f"the file cannot be loaded: {reason}")
             check_pages(reader, "it")
+            [(application_id,)] = reader.execute("PRAGMA application_id")
+            if has_terms:  # the file may come from another version of SQLite
+                reader.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
+                rebuild_computed(reader)
             has_receipts = reader.execute(
                 "SELECT 1 FROM sqlite_master WHERE name = 'multiraft_receipts'"
             ).fetchall()
         on_error.callback((new := Connection(path)).release)
         new.own_script(f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; {OWN_TABLES}")
+        if has_terms and application_id:
+            notes.note(new, notes.APPLICATION, application_id)
         on_error.pop_all()
     return new, bool(has_receipts)
 
@@ -108,11 +118,14 @@ def _as_refusal() -> Iterator[None]:
         raise
 
 
-def copy_receipts(old: Connection, new: Connection) -> None:
-    after = b""
+def copy_receipts(old: Connection, new: Connection, *, has_terms: bool) -> None:
+    """With `has_terms` a repeat is refused: its first result would say that the database has the write."""
+    after, undone = b"", cbor2.dumps(Abort(UNDONE).as_result())
     while row := old.own_rows("SELECT * FROM multiraft_receipts WHERE id > ? ORDER BY id LIMIT 1", after):
-        new.own("INSERT INTO multiraft_receipts VALUES (?, ?, ?)", *row[0])
-        after = row[0][0]
+        [(after, expires_ms, data)] = row
+        if has_terms:
+            data = cbor2.dumps([*cbor2.loads(data)[:2], undone])
+        new.own("INSERT INTO multiraft_receipts VALUES (?, ?, ?)", after, expires_ms, data)
 
 
 def why_unfit(reader: sqlite3.Connection) -> str | None:

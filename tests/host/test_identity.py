@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from multiraft.engine.host.identity import begin_anew, known_log_end, note_log_end, start_identity
+from multiraft.engine.host.identity import check_never_started, known_log_end, note_log_end, start_identity
 from multiraft.errors import StorageFailed
 from multiraft.messages import HardState
 from multiraft.storage.memory import MemoryFiles
@@ -32,7 +32,7 @@ class Late(HeldWriter):
 
 def opened(files: MemoryFiles) -> Store:
     """As a host starts."""
-    anew = partial(begin_anew, files, DATA, SOURCE.randrange)
+    anew = partial(check_never_started, files, DATA)
     reached = known_log_end(files, DATA)
     store = reopen(files, reached=reached, before_first=anew, on_failure=lambda _: None, writer=Late)
     start_identity(files, DATA, "c", SOURCE.randrange, log_end=store.end)

@@ -23,6 +23,7 @@ from multiraft.events import EventReader
 from multiraft.interfaces import MachineFactory
 from multiraft.messages import Run
 from multiraft.storage.memory import MemoryFiles
+from multiraft.testing.simulator import process
 from multiraft.testing.simulator.disk import dies_after
 from multiraft.testing.simulator.process import DATA_DIR, Process
 from multiraft.testing.simulator.world import Violation, between
@@ -280,6 +281,10 @@ class SimHost(Process):
             self.files.make_folder(DATA_DIR)
             self.files.sync_folder("/")
             replace_file(self.files, DATA_DIR, NAME, name)
+            try:
+                process.check_never_started(self.files, DATA_DIR)
+            except StorageFailed:  # its operator empties the directory
+                self.files = MemoryFiles()
         self.costs = HostCosts(self)
         self.founded.clear()
         self.departed = MemoryDeparted()

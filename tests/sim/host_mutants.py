@@ -349,5 +349,5 @@ def starts_are_counted_in_memory() -> Iterator[None]:
 @planted
 def a_host_without_its_log_keeps_its_name() -> Iterator[None]:
     """The file that names it is still there, so the others believe it, though it forgot what it promised."""
-    with replaced(process, "begin_anew", lambda *_: None):
+    with replaced(process, "check_never_started", lambda *_: None):
         yield

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -47,8 +48,15 @@ class Reading:
     rss_bytes: float | None = None
 
 
+class OtherHost(ValueError):
+    """The page is another host's."""
+
+
 def parse(page: str, host: str, at: float) -> Reading:
     """A port that several hosts share has the series of all. Raises: ValueError."""
+    named = re.search(r'^multiraft_host_info\{address="(.*)"\}', page, re.MULTILINE)
+    if named and ":" in host and named[1] != host:  # temporary hosts have only numbers
+        raise OtherHost("other hosts answer there too, as behind a load balancer")
     lines = "\n".join(line for line in page.splitlines() if line.startswith(tuple(SERIES)))
     values = {
         SERIES[sample.name]: sample.value
@@ -81,6 +89,9 @@ class Scraper:
                     reading = parse(await self._page(address), host, perf_counter())
             except trio.TooSlowError:
                 self._errors[host] = f"{address} did not answer within {TIMEOUT_S:g} s"
+            except OtherHost as error:  # its next answer would be this host's only by chance
+                self._errors[host], self._readings[host] = f"{address}: {error}", []
+                self._addresses[host] = [each for each in self._addresses[host] if each != address]
             except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
                 self._errors[host] = f"{address}: {error or type(error).__name__}"
             else:
@@ -100,7 +111,8 @@ class Scraper:
         return page.decode()
 
     async def _keep(self, host: str) -> None:
-        self._readings[host].append(await self.read(host))
+        reading = await self.read(host)
+        self._readings[host].append(reading)
 
     async def look(self) -> None:
         """Read all hosts once."""

@@ -16,6 +16,7 @@ from multiraft import cbor
 from multiraft.backup import groups_in
 from multiraft.cluster.bootstrap import identity
 from multiraft.cluster.bootstrap.labels import check_backup
+from multiraft.cluster.bootstrap.origin import restored_from
 from multiraft.cluster.bootstrap.unfinished import begin_restore, end_restore
 from multiraft.cluster.machine.standing import key_range, never_ran
 from multiraft.cluster.model.config import ClusterConfig
@@ -27,7 +28,7 @@ from multiraft.label import write_label
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
 from multiraft.runtime.threads import run_in_thread
-from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
+from multiraft.types import DIRECTORY, RANDOM_ID_MAX, GroupId, KeyRange, Member
 
 AT_ONCE: Final = 16
 RANGES_NOTE: Final = "ranges (--groups)"
@@ -50,7 +51,7 @@ async def create_cluster(host: Host, config: ClusterConfig, *, is_program: bool)
         # As low as the ids that joining hosts pick: so the group forgets this one, too, once it is removed.
         members = [Member(source.getrandbits(40) + 1, host.address)]
         missing = {group: members for group in spans if group not in host.groups}
-        await host.create_groups(missing, generation=source.getrandbits(62) + 1, key_ranges=spans)
+        await host.create_groups(missing, generation=source.randint(1, RANDOM_ID_MAX), key_ranges=spans)
         groups = len(spans)
     else:
         groups = await restore_groups(host, config.restore, all_keys=not explicit, is_program=is_program)
@@ -116,7 +117,8 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, is_p
             here then.
     """
     files = await run_in_thread(partial(groups_in, folder))
-    host.upper.attach_label(await run_in_thread(check_backup, host.upper.label, folder))
+    label = await run_in_thread(check_backup, host.upper.label, folder)
+    host.upper.attach_label(await run_in_thread(restored_from, label, folder))
     all_keys &= not host.upper.label.sparse
     if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=all_keys))) is not None:
         raise ConfigError("restore", reason + GAPS * is_program)

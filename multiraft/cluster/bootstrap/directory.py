@@ -36,7 +36,7 @@ from multiraft.engine.host.host import Host
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.logs import get_logger
 from multiraft.runtime.tasks import run_each
-from multiraft.types import Member, Role
+from multiraft.types import RANDOM_ID_MAX, Member, Role
 
 CALL: Final = "kv-founders"
 LOOK_S: Final = 1.0
@@ -105,7 +105,7 @@ class DirectoryFounding:
         members = [[place, address, id_] for place, (address, id_) in enumerate(sorted(hosts.items()), 1)]
         before = self._state.founders(group)  # another cluster's, if any
         instead_of = 0 if before is None else number_in(before, FOUNDED)
-        founders = [random.SystemRandom().getrandbits(62) + 1, members]
+        founders = [random.SystemRandom().randint(1, RANDOM_ID_MAX), members]
         return cbor2.dumps(founders) + cbor2.dumps([group.generation, instead_of])
 
     async def _told_by_others(self) -> bytes | None:

@@ -5,8 +5,8 @@ that others have joined since, it must not: it would deny keys of which it knows
 But the others go on dialing its old address, and their table says whose folder belongs there. So they tell
 whoever answers there with another one; and who begins alone listens for a moment first.
 
-Such a word only ever keeps back who has nothing yet. A host that has anything of its own logs it and goes on:
-the word may come from hosts that were given up long ago, or that were told a wrong address.
+Such a word only ever keeps back who has nothing yet. A host that has anything of its own goes on, though a
+lone one fails `/ready`: the word may come from hosts that were given up long ago, or told a wrong address.
 """
 
 from __future__ import annotations
@@ -55,9 +55,14 @@ class Home:
         """This host was told whom to join, so it begins nothing."""
         self.taken = ""
         """Why this host begins nothing although it joins nobody. Empty: it may."""
+        self.misplaced: str | None = None
+        """Why this host's data is not what clients expect at its address."""
         self._may_undo = False
         """This process started with an empty data directory, and created its groups alone."""
         host.answer(CALL, self._hear)
+
+    def misplace(self, reason: str) -> None:
+        self.misplaced = reason
 
     async def _hear(self, body: bytes) -> bytes:
         """Another host's table has another data folder at this address. Returns what becomes of that."""
@@ -76,12 +81,11 @@ class Home:
             if not self._host.groups:
                 self.taken = reason
             elif not await self._undo(reason):
-                log.error(
+                self.misplaced = (
                     "another cluster knows this host by another data directory: mount the original, rejoin "
-                    "with an empty one, or remove the host from that cluster",
-                    cluster_of=by,
-                    data_dir=data_dir,
+                    "with an empty one, or remove the host from that cluster and restart it"
                 )
+                log.error(self.misplaced, cluster_of=by, data_dir=data_dir)
                 return cbor2.dumps("it has a cluster of its own")
             log.error(reason)
             self._told.set()

@@ -6,7 +6,7 @@ cluster, and logs an error: the folder may be the wrong one, or the addresses.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,11 +16,13 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups, present
+from multiraft.cluster.survey import library_at
 from multiraft.engine.groups.later import Later
 from multiraft.engine.host.host import Host
 from multiraft.errors import ClusterMismatch, HostClosed, MultiraftError
 from multiraft.label import Label
 from multiraft.logs import get_logger
+from multiraft.runtime.library_version import are_alike
 from multiraft.runtime.tasks import run_each
 from multiraft.types import GroupId
 
@@ -89,7 +91,22 @@ async def check_alike(host: Host, runs: str, address: str) -> Label:
         )
     if (owner := host.upper.label.other_application(label)) and not await _is_renamed(host, label, hosts):
         raise ClusterMismatch(f"the host at {address} runs {owner}")
+    if reason := await why_other_library(host, address, label):
+        raise ClusterMismatch(reason)
     return label
+
+
+async def why_other_library(host: Host, address: str, label: Label | None = None) -> str | None:
+    """A refusal, if the host there has another `library_version`. Raises: The errors of `Host.call`."""
+    if not (own := host.upper.label.library):
+        return None
+    other = (label or (await _ask_runs(host, address))[1]).library or await library_at(host, address)
+    if are_alike(own, other):
+        return None
+    return (
+        f"the host at {address} runs {other}, and this one {own}, so replicas would differ. Install {other} "
+        "here, or change the version while all hosts are stopped: see docs/upgrading.md"
+    )
 
 
 async def _is_renamed(host: Host, old: Label, hosts: Sequence[str]) -> bool:
@@ -133,8 +150,8 @@ def shares(host: Host, groups: Sequence[tuple[GroupId, int]]) -> bool:
     return any(id_ in host.groups and host.groups[id_].generation == generation for id_, generation in groups)
 
 
-async def compare(host: Host, join: Sequence[str]) -> None:
-    """Ask each of these hosts once which cluster it is in, and log an error if it is not this host's."""
+async def compare(host: Host, join: Sequence[str], tell: Callable[[str], None]) -> None:
+    """Ask each of these hosts once which cluster it is in. If not in this host's, log and `tell` that."""
     own = cluster_of(host)
     left = [address for address in join if address != host.address]
     while own is not None and left:
@@ -150,6 +167,7 @@ async def compare(host: Host, join: Sequence[str]) -> None:
                     if other != own:
                         said = FORCED if await _was_forced(host, address) else OTHER
                         log.error(said, join=address, data_dir=host.config.data_dir)
+                        tell(said)
                     left.remove(address)
         await trio.sleep(AGAIN_S)
 

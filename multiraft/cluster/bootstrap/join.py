@@ -184,6 +184,10 @@ class Joining:
                 raise
             except (HostUnreachable, MembershipRejected, NoLeader, OutcomeUnknown) as error:
                 return str(error)  # to be asked twice does no harm
-            host.upper.attach_label(host.upper.label.with_names_of(label))
+            own = host.upper.label.with_names_of(label)
+            library = own.library or label.library
+            host.upper.attach_label(
+                attrs.evolve(own, library=library, restored=own.restored or label.restored)
+            )
             return None
         return f"{address} does not answer"

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import attrs
 
+from multiraft.cluster.model.settings import Settings
 from multiraft.engine.host.saved import label_of_backup
 from multiraft.errors import ConfigError
 from multiraft.label import FILE, Label, read_label, write_label
@@ -23,7 +24,7 @@ def check_start(own: Label, data_dir: str, restore: str | None) -> Label:
     if not os.path.exists(Path(data_dir, "host.json")):
         if restore is not None:
             check_backup(own, restore)
-        return own
+        return attrs.evolve(own, restored=())
     remedy = f"If the label is wrong, delete {Path(data_dir, FILE)}"
     try:
         found = read_label(data_dir) or own
@@ -36,6 +37,8 @@ def check_start(own: Label, data_dir: str, restore: str | None) -> Label:
         )
     if renamed:
         log.warning("taking the factory to be renamed", before=found.factories[0], now=own.factories[0])
+    if found.restored is None and restore is None:
+        found = attrs.evolve(found, restored=())
     return attrs.evolve(found, layer=own.layer, application=own.with_names_of(found).application)
 
 
@@ -44,7 +47,9 @@ def check_backup(own: Label, folder: str) -> Label:
     found = label_of_backup(Path(folder))
     if owner := own.other_layer(found, is_backup=True) or own.other_application(found):
         raise ConfigError("restore", f"{folder} is a backup of {owner}")
-    return attrs.evolve(found, layer=own.layer, application=own.with_names_of(found).application)
+    Settings().changed(found.settings)
+    names = own.with_names_of(found).application
+    return attrs.evolve(found, layer=own.layer, application=names, library=own.library)
 
 
 def record(label: Label, data_dir: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +17,7 @@ from multiraft.cluster.bootstrap.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.bootstrap.homes import Home, tell_strangers
 from multiraft.cluster.bootstrap.identity import PROGRAM, compare, why_unlike
 from multiraft.cluster.bootstrap.join import DirectoryRequest
+from multiraft.cluster.bootstrap.origin import check_origin
 from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
 from multiraft.cluster.bootstrap.rejoin import must_rejoin, rejoin
@@ -34,7 +36,7 @@ from multiraft.errors import (
     NoLeader,
 )
 from multiraft.failover import identity
-from multiraft.logs import get_logger
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange
 
 if TYPE_CHECKING:
@@ -44,8 +46,6 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.025
 KNOWN_S: Final = 2.0
 """How long a restarted host waits for its routing table. It can serve its own groups without it."""
-
-log = get_logger("multiraft.cluster")
 
 
 class Node:
@@ -95,7 +95,15 @@ class Node:
 
     def unhealthy(self) -> str | None:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""
-        return self.not_ready() or (self._peers.unreachable() if self._peers else None) or self._unfit()
+        unreachable = self._peers.unreachable() if self._peers else None
+        return self.not_ready() or unreachable or self._misplaced() or self._unfit()
+
+    def _misplaced(self) -> str | None:
+        """A lone host that should be in another cluster would deny its keys. A larger cluster goes on."""
+        is_alone = len(self.cluster.router.table.hosts) <= 1 and all(
+            len(each.members) <= 1 for each in islice(self._host.groups.values(), 1)
+        )
+        return self.cluster.home.misplaced if is_alone else None
 
     def watch_fitness(self, unfit: Callable[[], str | None]) -> None:
         """For the database: a further reason for `unhealthy`."""
@@ -133,8 +141,6 @@ class Node:
         if isinstance(config, ClusterConfig):
             check_not_lost(host)
             join = join or config.peers
-            if restarted and config.restore is not None:
-                log.warning("the backup is not restored: this host already has data", backup=config.restore)
             if not rejoins:
                 await self._allocate(config, restarted=restarted)
         async with trio.open_nursery() as nursery:
@@ -148,7 +154,9 @@ class Node:
                 nursery.start_soon(meet_moved, cluster.router)
                 nursery.start_soon(register, cluster.router, cluster.reconciler, config.site, join)
                 # A peer that does not have the new directory group yet would look like another cluster.
-                nursery.start_soon(compare, host, join if restarted or not peers else ())
+                nursery.start_soon(
+                    compare, host, join if restarted or not peers else (), cluster.home.misplace
+                )
                 nursery.start_soon(tell_strangers, cluster.router)
                 nursery.start_soon(tell_of_removal, host)
                 nursery.start_soon(watch_outages, cluster.router, host.upper.engine.admission)
@@ -158,6 +166,8 @@ class Node:
                         await trio.sleep(POLL_S)
                 if peers:
                     await peers.joined(self._report)
+            if config.restore is not None:
+                await self._check_origin(config.restore)
             if peers:
                 nursery.start_soon(peers.run)
             self._starting, cluster.overseer.starting, cluster.router.starting = None, False, False
@@ -168,6 +178,14 @@ class Node:
                     await cluster.reconciler.save_now()
             await host.stop_answering()
             nursery.cancel_scope.cancel()
+
+    async def _check_origin(self, backup: str) -> None:
+        host, rows = self._host, self.cluster.router.table.groups.values()
+        has_epochs = any(each.meta.former for each in host.groups.values())
+        has_epochs |= any(each.stamp[0] for each in rows)
+        check = partial(check_origin, host.upper.label, backup, host.config.data_dir, has_epochs=has_epochs)
+        restored = (await run_in_thread(check)).restored
+        host.upper.attach_label(attrs.evolve(host.upper.label, restored=restored))
 
     async def _allocate(self, config: ClusterConfig, *, restarted: bool) -> None:
         """Before any range is reported. Also after a restart, which may have interrupted the bootstrap."""
@@ -201,5 +219,3 @@ class Node:
             if not (join or host.groups):
                 await cluster.home.listen(self._report)
             await create_cluster(host, config, is_program=cluster.runs == PROGRAM)
-        elif config.restore is not None:
-            log.warning("the backup is not restored: this host has joined a cluster", backup=config.restore)

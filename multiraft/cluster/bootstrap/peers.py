@@ -109,12 +109,11 @@ class Peers:
     async def start(self, report: Callable[[str], None]) -> None:
         """Do what needs no peer. Raises: ConfigError, NotMember."""
         host, config = self._host, self._config
-        if config.restore is not None:
-            if not host.groups or await run_in_thread(Path(host.config.data_dir, STAGING).exists):
-                report(f"it is restoring {config.restore}")
-                await restore_groups(host, config.restore)
-            else:
-                log.warning("the backup is not restored: this host already has data", backup=config.restore)
+        if config.restore is not None and (
+            not host.groups or await run_in_thread(Path(host.config.data_dir, STAGING).exists)
+        ):
+            report(f"it is restoring {config.restore}")
+            await restore_groups(host, config.restore)
         self._initial = self._ranges = await begun_with(host, config.state, config.ranges)
         self._fingerprint = claimed(host, config.state) or self._initial.fingerprint()
         if config.join is not False:

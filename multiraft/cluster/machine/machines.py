@@ -28,7 +28,7 @@ from multiraft.cluster.planning.pace import PLANS_KEPT, Planned
 from multiraft.engine.groups.contract import captured, restore
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.interfaces import MachineFactory, StateMachine
-from multiraft.runtime.moment import FORMAT_REVISED, FORMAT_TIMED, Moment
+from multiraft.runtime.moment import FORMAT_REVISED, FORMAT_TERMS, FORMAT_TIMED, Moment, Terms
 from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
 from multiraft.types import Entry, GroupId, KeyRange, keyed_entry
@@ -37,7 +37,7 @@ FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
 FORMAT_KEYED: Final = 2
 """Of proposals with an idempotency key."""
-FORMATS_TIMED: Final = (FORMAT_TIMED, FORMAT_REVISED)
+FORMATS_TIMED: Final = (FORMAT_TIMED, FORMAT_REVISED, FORMAT_TERMS)
 """Of proposals with a `Moment`."""
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
@@ -204,8 +204,8 @@ class Directory(StateMachine):
             self.changed.add(group)
             return table.create(group, KeyRange(start, end), hosts)
         elif name == "drop":
-            group, start, end = arguments
-            self.changed.update(table.drop(group, KeyRange(start, end)))
+            group, start, end, *last_index = arguments
+            self.changed.update(table.drop(group, KeyRange(start, end), *last_index))
         elif name == "forget":
             table.remove(arguments[0])
         else:
@@ -293,9 +293,7 @@ class Guarded(Divisible):
                 own = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[4:]), _moment_of(row))
                 has_tokens = True
             else:
-                raise LaterVersion(
-                    f"a proposal has format {row[0]}, and this one knows up to {FORMAT_REVISED}"
-                )
+                raise LaterVersion(f"a proposal has format {row[0]}, and this one knows up to {FORMAT_TERMS}")
             places.append(row[1] in keys)
             if places[-1]:
                 mine.append(own)
@@ -406,9 +404,10 @@ def pack(key: bytes, data: bytes, token: Token | None = None) -> bytes:
 
 
 def pack_timed(key: bytes, data: bytes, moment: Moment, token: Token | None = None) -> bytes:
-    return cbor2.dumps((moment.format, key, data, (moment.time_ms, moment.seed), *(token or ())))
+    fields = moment.time_ms, moment.seed, *(moment.terms or ())
+    return cbor2.dumps((moment.format, key, data, fields, *(token or ())))
 
 
 def _moment_of(row: Sequence[Any]) -> Moment:
-    time_ms, seed = row[3]
-    return Moment(time_ms, seed, row[0])
+    time_ms, seed, *terms = row[3]
+    return Moment(time_ms, seed, row[0], Terms(*terms) if terms else None)

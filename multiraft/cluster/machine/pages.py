@@ -16,34 +16,47 @@ from multiraft.errors import EntriesCompacted, RangeChanged
 from multiraft.types import Entry, Index, KeyRange
 
 
-def _keys_after(group: Group, tail: Tail, index: Index) -> KeyRange:
-    """Bounds the keys that the group owned after this index. Splits and merges only move the end."""
-    keys, end = key_range(group) or KeyRange(), None
+def _keys_after(group: Group, tail: Tail, index: Index) -> tuple[KeyRange, Index | None]:
+    """Bounds the keys that the group owned after this index. Splits and merges only move the end.
+
+    If only a lower bound is known, also returns the index of the split up to which that is so.
+    """
+    keys, log = key_range(group) or KeyRange(), group.raft.log
+    # Nobody proposes a key beyond the end that a group has begun with. No leader has term 1.
+    end, is_known = None, log.term(log.first_index - 1) == 1
     for at, mark in tail.marks.items():
         if isinstance(mark, Split):
+            if at > index and (is_known or at in tail.ends):
+                return KeyRange(keys.start, tail.ends.get(at, end)), None
             if at > index:
-                return KeyRange(keys.start, tail.ends.get(at, end))
-            end = mark.at
+                return KeyRange(keys.start, mark.at), at
+            end, is_known = mark.at, True
         elif isinstance(mark, Unite) and mark.keys is not None:
             if at > index:
-                return KeyRange(keys.start, mark.keys.start)
-            end = mark.keys.end
-    return keys
+                return KeyRange(keys.start, mark.keys.start), None
+            end, is_known = mark.keys.end, True
+    return keys, None
 
 
-def _owned(entries: list[Entry], keys: KeyRange) -> Iterator[tuple[Entry, bytes, Token | None]]:
+def _owned(
+    group: Group, tail: Tail, after: Index, entries: list[Entry]
+) -> Iterator[tuple[Entry, bytes, Token | None]]:
+    """Raises: EntriesCompacted if the log no longer shows whether one of them was applied."""
+    keys, unsure_until = _keys_after(group, tail, after)
     for entry in entries:
         _, key, data, *rest = cbor2.loads(entry.data)
         token = rest[len(rest) % len(Token._fields) :]  # a moment may come before it
         if key in keys:
             yield Entry(entry.index, entry.term, data), key, Token(*token) if token else None
+        elif unsure_until is not None:
+            raise EntriesCompacted(group.id, unsure_until)
 
 
 async def read_page(
     group: Group, tail: Tail, after: Index
 ) -> tuple[list[tuple[Index, int, bytes, bytes]], Index]:
     entries, reached = await tail.read(after)
-    page = [*_owned(entries, _keys_after(group, tail, after))]
+    page = [*_owned(group, tail, after, entries)]
     seen: dict[bytes, Index] = {}
     expiries: dict[bytes, int] = {}
 
@@ -60,12 +73,13 @@ async def read_page(
     while at < after:
         try:
             entries, until = await tail.read(at)
+            earlier = [*_owned(group, tail, at, [e for e in entries if e.index <= after])]
         except RangeChanged:
-            entries, until = [], at + 1
+            earlier, until = [], at + 1
         except EntriesCompacted as error:
             unsure = [entry.index for entry, _, token in page if token and token.checked < error.index]
             raise EntriesCompacted(group.id, max([error.index, *unsure])) from None
-        for entry, _, token in _owned([e for e in entries if e.index <= after], _keys_after(group, tail, at)):
+        for entry, _, token in earlier:
             is_repeat(token, entry.index)
         at = until
     return [

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import attrs
 
-from multiraft.types import GroupId, KeyRange
+from multiraft.types import GroupId, Index, KeyRange
 
 _START: Final = attrgetter("start")
 
@@ -54,6 +54,12 @@ class Allocation:
     None: the drop has only been announced.
     """
 
+    last_index: Index = 0
+    """No dropped range has had a higher index in its log."""
+    starts: dict[GroupId, Index] = attrs.field(factory=dict)
+    """`last_index` when each range was created. Its log begins after that, so that a reader of `entries`
+    cannot take an index of an earlier range for one of this."""
+
     def __bool__(self) -> bool:
         return self.explicit or bool(self.dropped or self.unsealed)
 
@@ -85,7 +91,13 @@ class Allocation:
         self.vacant[first:last] = [KeyRange(min(map(_START, joined)), end)]
 
     def copy(self) -> Allocation:
-        return Allocation(self.explicit, [*self.vacant], {*self.created}, self.dropped, {**self.unsealed})
+        return attrs.evolve(
+            self,
+            vacant=[*self.vacant],
+            created={*self.created},
+            unsealed={**self.unsealed},
+            starts={**self.starts},
+        )
 
     def encoded(self) -> list[Any]:
         vacant = [(each.start, each.end) for each in self.vacant]
@@ -96,7 +108,9 @@ class Allocation:
         return {id_: keys and (keys.start, keys.end) for id_, keys in self.unsealed.items()}
 
     @classmethod
-    def decoded(cls, row: Sequence[Any], unsealed: Mapping[GroupId, Any] | None = None) -> Allocation:
+    def decoded(
+        cls, row: Sequence[Any], unsealed: Mapping[GroupId, Any] | None = None, indexes: Sequence[Any] = ()
+    ) -> Allocation:
         explicit, vacant, created, dropped = row
         spans = {id_: keys and KeyRange(*keys) for id_, keys in (unsealed or {}).items()}
-        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, dropped, spans)
+        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, dropped, spans, *indexes)

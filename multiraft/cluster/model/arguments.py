@@ -6,6 +6,9 @@ from collections.abc import Iterable
 from typing import Final
 from uuid import UUID
 
+from multiraft.error_kinds import Kind, kind_of
+from multiraft.errors import MultiraftError, outcome_unknown
+
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
 
 
@@ -46,3 +49,10 @@ def raw_idempotency_key(key: object) -> bytes:
             f"an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes, not {len(raw)}"
         )
     return raw
+
+
+def partly_applied(error: MultiraftError) -> MultiraftError:
+    """For `propose_many`. By itself, `error` may say that nothing was applied, and invite a repeat."""
+    if kind_of(error) is Kind.NO_RECEIPTS:  # it holds for all ranges
+        return error
+    return outcome_unknown(error, f"other proposals of the call may be applied: {error}")

@@ -33,6 +33,8 @@ FORMAT_IDEMPOTENCY: Final = 4
 """With the setting `idempotency_s`."""
 FORMAT_PLACED: Final = 5
 """With created or dropped ranges, or the setting `leader_zones`."""
+FORMAT_INDEXES: Final = 6
+"""With the last index of dropped ranges."""
 LIST: Final = 4
 """CBOR's major type. A list of less than 24 has its length in the same byte."""
 UNITED_MAX: Final = 10_000
@@ -434,16 +436,17 @@ class Table:
         del self.hosts[number]
         self._places = self._left = self._arriving = self._carried = self._placed = None
 
+    def settings_or_default(self) -> Settings:
+        if self.settings is not None:
+            return self.settings
+        # Groups from before there was a table may have more copies than the default, and keep them.
+        most = max((len(row.members) for row in self.groups.values()), default=0)
+        return Settings(copies=min(max(most, Settings().copies), COPIES_MAX))
+
     def configure(self, changes: Mapping[str, object]) -> None:
         """Change settings. Raises: Refusal, naming the one that is wrong."""
-        settings = self.settings
-        if settings is None:
-            # Groups from before there was a table may have more copies than the default, and keep them.
-            most = max((len(row.members) for row in self.groups.values()), default=0)
-            settings = Settings()
-            settings = attrs.evolve(settings, copies=min(max(most, settings.copies), COPIES_MAX))
         try:
-            self.settings = settings.changed(changes)
+            self.settings = self.settings_or_default().changed(changes)
         except ConfigError as error:
             raise Refusal(str(error)) from None
 
@@ -494,6 +497,8 @@ class Table:
             hint = "" if self.allocation else '; create the cluster with --groups 0 or ranges="explicit"'
             raise Refusal(f"the range overlaps {named}{hint}")
         self.allocation.created.add(id_)
+        if self.allocation.last_index:
+            self.allocation.starts[id_] = self.allocation.last_index
         self._put(GroupRow(id_, keys, (0, 0), tuple(sorted(members, key=lambda each: each.id)), tuple(hosts)))
         self._order = sorted([*self._ordered(), (keys.start, id_)])  # `find` has cached the order before
         self.divisions += 1
@@ -511,7 +516,7 @@ class Table:
         """Have `drop` record the keys of these ranges."""
         self.allocation.unsealed.update((each, None) for each in ids if each in self.groups)
 
-    def drop(self, id_: GroupId, keys: KeyRange) -> list[GroupId]:
+    def drop(self, id_: GroupId, keys: KeyRange, last_index: Index = 0) -> list[GroupId]:
         """Free a range's final keys. Returns its group, and those whose merge into it was not reported."""
         if id_ in self.allocation.dropped or id_ in self.united:
             return []
@@ -522,6 +527,8 @@ class Table:
         for group in gone:
             self.groups.pop(group, None)
             self.allocation.dropped.add(group)
+            self.allocation.starts.pop(group, None)
+        self.allocation.last_index = max(self.allocation.last_index, last_index)
         if id_ in self.allocation.unsealed:
             self.allocation.unsealed.update(dict.fromkeys(gone, keys))
         self.allocation.created.difference_update(gone)
@@ -611,16 +618,19 @@ class Table:
         format_ = FORMAT_UNITED if self.united else FORMAT
         format_ = format_ if SHARES.isdisjoint(settings or ()) else FORMAT_SHARES
         format_ = FORMAT_IDEMPOTENCY if "idempotency_s" in (settings or ()) else format_
+        format_ = FORMAT_PLACED if self.allocation or "leader_zones" in (settings or ()) else format_
+        last_index = self.allocation.last_index
         return cbor2.dumps(
             [
-                FORMAT_PLACED if self.allocation or "leader_zones" in (settings or ()) else format_,
+                FORMAT_INDEXES if last_index else format_,
                 self.last_number,
                 [each.encoded() for each in self.hosts.values()],
                 self.groups.values(),
                 settings,
                 *([self.united] if self.united or self.allocation else []),
                 *([self.allocation.encoded()] if self.allocation else []),
-                *([self.allocation.encoded_unsealed()] if self.allocation.unsealed else []),
+                *([self.allocation.encoded_unsealed()] if self.allocation.unsealed or last_index else []),
+                *([(last_index, self.allocation.starts)] if last_index else []),
             ],
             default=_write_rows,
         )
@@ -630,8 +640,8 @@ class Table:
         """Raises: ValueError."""
         try:
             format_, *rest = cast("list[Any]", cbor2.loads(data))
-            if format_ not in (FORMAT, FORMAT_UNITED, FORMAT_SHARES, FORMAT_IDEMPOTENCY, FORMAT_PLACED):
-                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_PLACED}")  # noqa: TRY301
+            if format_ not in range(FORMAT, FORMAT_INDEXES + 1):
+                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_INDEXES}")  # noqa: TRY301
             last_number, hosts, groups, settings, *more = rest
             return cls(
                 map(HostRow.decoded, hosts),
@@ -639,7 +649,7 @@ class Table:
                 last_number,
                 None if settings is None else Settings(**settings),
                 more[0] if more else None,
-                Allocation.decoded(*more[1:3]) if more[1:] else None,
+                Allocation.decoded(*more[1:4]) if more[1:] else None,
             )
         except (cbor2.CBORDecodeError, ConfigError, TypeError, ValueError) as error:
             raise ValueError(f"not a cluster's table: {error}") from None

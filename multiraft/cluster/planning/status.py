@@ -73,7 +73,7 @@ class Judged:
 
     def of(self, table: Table, judge: Callable[[GroupRow], GroupPlace]) -> list[GroupPlace]:
         """All groups by their keys. `judge` goes by the row, the hosts and the settings alone."""
-        grounds, (before, known) = (dict(table.hosts), table.settings), self._last
+        grounds, (before, known) = (dict(table.hosts), table.settings_or_default()), self._last
         if grounds != before:
             known = {}
         found = {
@@ -103,7 +103,7 @@ def status_of(
     known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them.
     `unled`: no leader of the directory is known. `not_ready`: why hosts get no further copies.
     `hot`: as `Report` has it. `outdated`: why this host follows the table no more. `notices`: by address."""
-    places, settings = table.places(), table.settings or Settings()
+    places, settings = table.places(), table.settings_or_default()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
         for number, host in table.hosts.items()
@@ -113,7 +113,7 @@ def status_of(
     def place(row: GroupRow) -> GroupPlace:
         view = group_view(row, places)
         here = {places.get(each.address, 0) for each in row.members} - {0}
-        fault = None if table.settings is None else lacks(view, hosts, settings, least)
+        fault = lacks(view, hosts, settings, least)
         voters = sum(each.role is Role.VOTER for each in row.members)
         if fault is None and view.adrift > len(view.hosts):
             fault = "a member is on no known host"

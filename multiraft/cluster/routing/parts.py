@@ -11,14 +11,17 @@ from multiraft.errors import NoSuchRange
 
 
 async def ask_range(router: Router, key: bytes, request: Any) -> Sequence[Any]:
-    """The end of the key's range, and its answer. Without a range, only where the next one starts."""
+    """The end of the key's range, its answer, its start and its id. A host of 0.7 omits the last two.
+
+    Without a range, only where the next one starts.
+    """
     try:
-        end, answer = await router.at_key(key, "query", [key, request, False, True], again=True)
+        end, answer, *rest = await router.at_key(key, "query", [key, request, False, True, True], again=True)
     except NoSuchRange:
         if (gap := router.table.allocation.gap_at(key)) is None:
             raise
         return [gap.end]
-    return [end, unless_aborted(answer)]
+    return [end, unless_aborted(answer), *rest]
 
 
 async def probable_end(router: Router, key: bytes) -> bytes | None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
+import attrs
 import cbor2
 import trio
 
@@ -46,6 +47,7 @@ from multiraft.errors import (
     StateMachineFailed,
     StorageFull,
 )
+from multiraft.label import Label
 from multiraft.types import GroupId, KeyRange, Role
 
 RELAY: Final = "relay"
@@ -166,7 +168,13 @@ class Router(Routes):
 
     @property
     def settings(self) -> Settings:
-        return self.table.settings or _DEFAULTS
+        if self.table.settings is not None:
+            return self.table.settings
+        restored = self.host.upper.label.settings
+        return _DEFAULTS.changed(restored) if restored else _DEFAULTS
+
+    def label_for_backup(self) -> Label:
+        return attrs.evolve(self.host.upper.label, settings=self.settings.saved(), restored=None)
 
     async def locate(self, key: bytes) -> None:
         """Make sure that `ranges` knows some group for the key."""

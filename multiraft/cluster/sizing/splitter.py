@@ -98,14 +98,14 @@ class Splitter:
     @property
     def settings(self) -> Settings:
         """The cluster's, with a lower `split_bytes` where `split_share` comes to less."""
-        settings = self._router.table.settings or Settings()
+        settings = self._router.settings
         if settings.split_share and 0 < self._share_bytes < settings.split_bytes:
             return attrs.evolve(settings, split_bytes=self._share_bytes)
         return settings
 
     def hear(self, host_bytes: int) -> None:
         """The directory's leader says how much an average host has."""
-        settings = self._router.table.settings or Settings()
+        settings = self._router.settings
         self._share_bytes = share_limit(settings, host_bytes, self._share_bytes)
 
     @property

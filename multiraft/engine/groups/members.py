@@ -40,7 +40,7 @@ from multiraft.engine.groups.unions import (
 from multiraft.error_kinds import Kind
 from multiraft.errors import ConfigError, LaterVersion, MembershipRejected
 from multiraft.messages import ConfChange, ConfChangeType, ConfState
-from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
+from multiraft.types import RANDOM_ID_MAX, GroupId, Index, KeyRange, Member, MemberId, Role
 
 MEMBER_ID_MAX = (1 << 63) - 1
 
@@ -503,7 +503,7 @@ def predefined(members: Iterable[Member]) -> Membership:
 
 def random_id() -> int:
     """For groups and generations: no two hosts, and no two calls, make the same."""
-    return random.SystemRandom().randrange(1, MEMBER_ID_MAX + 1)
+    return random.SystemRandom().randrange(1, RANDOM_ID_MAX + 1)
 
 
 def pick_id(spent: MemberId = 0) -> MemberId:

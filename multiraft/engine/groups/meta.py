@@ -59,7 +59,8 @@ class GroupMeta:
     """They are exported. Once they are removed, a cluster rebuilds them."""
     restored: tuple[Index, Index] | None = None
     """A durable machine whose `applied_index` is the first of these has all entries up to the second,
-    although the log cannot show that (snapshots/spare.py)."""
+    although the log cannot show that (snapshots/spare.py). So has an empty machine, up to where the log of
+    a created range begins."""
 
     def counts(self, generation: int, index: Index) -> bool:
         """Whether a snapshot of `generation` at `index` is of this group's history."""

@@ -44,7 +44,7 @@ class Tail:
         self._group = group
         self.waiting = trio.lowlevel.ParkingLot()
         self.marks: dict[Index, Mark] = {}
-        self.ends: dict[Index, bytes] = {}
+        self.ends: dict[Index, bytes | None] = {}
         self._scanned = 0
         self._lowest: dict[int, Index] = {}
         """For the last two periods with reads, the lowest index after which one began."""
@@ -55,7 +55,7 @@ class Tail:
             group.tail = Tail(group)
         return group.tail
 
-    def reshaped(self, index: Index, end: bytes) -> None:
+    def reshaped(self, index: Index, end: bytes | None) -> None:
         """The group's keys reached to `end` until the entry at `index`."""
         first = self._group.raft.log.first_index
         self.ends = {at: each for at, each in self.ends.items() if at >= first} | {index: end}
@@ -106,8 +106,12 @@ class Tail:
         """
         await self.refresh()
         group, log = self._group, self._group.raft.log
-        if after < log.first_index - 1:
-            raise EntriesCompacted(group.id, log.first_index - 1)
+        if after < (start := log.first_index - 1):
+            if group.meta.restored != (0, start) or log.term(start) != 1:
+                raise EntriesCompacted(group.id, start)
+            if after > 1:
+                raise RangeChanged(f"index {after} is of a range that was dropped", group.id, None)
+            return [], start  # a created range whose log is whole
         self._note_read(after)
         if after >= group.applied:
             return [], after

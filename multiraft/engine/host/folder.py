@@ -5,7 +5,7 @@ a backup. Each part says something of the others. What does not fit is refused o
 
 - a log that ends before the place that `host.json` or `log-end` has noted: refused (`storage/reached.py`);
 - a log with others' members, and no `host.json`: refused (`identity.py`);
-- `host.json` without a log: another host from now on, which is told (`report_new`);
+- `host.json` without a log: refused (`identity.py`);
 - snapshots of a group that neither the log nor `departed.json` knows: that group is not made anew, which
   would delete them (`Leftovers`);
 - a log that begins at a snapshot which is missing, or that ends before one that was taken here or before
@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from multiraft.engine.groups.meta import GroupMeta
-from multiraft.engine.host.identity import Identity
 from multiraft.errors import GroupFailed
 from multiraft.interfaces import GroupLog, SnapshotStore
 from multiraft.logs import get_logger
@@ -26,14 +25,10 @@ from multiraft.types import GroupId
 log = get_logger("multiraft")
 
 
-def report_new(data_dir: str, identity: Identity) -> None:
+def report_new(data_dir: str) -> None:
     """Warn that there was no log: a volume that is not mounted looks just like a first start."""
-    if identity.epoch > 1:
-        said = "the log of this data directory is missing: starting under a new host id"
-        log.error(said, data_dir=data_dir)
-    else:
-        said = "the data directory is new: if this host had data before, check the path and the mount"
-        log.warning(said, data_dir=data_dir)
+    said = "the data directory is new: if this host had data before, check the path and the mount"
+    log.warning(said, data_dir=data_dir)
 
 
 def knows_others(groups: Mapping[GroupId, GroupLog]) -> bool:

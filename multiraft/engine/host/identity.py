@@ -21,6 +21,7 @@ import attrs
 from multiraft.engine.host.replace import damaged, read_values, replace_values
 from multiraft.errors import ClusterMismatch, StorageFailed
 from multiraft.interfaces import Files, Random
+from multiraft.types import RANDOM_ID_MAX
 
 NAME = "host.json"
 MET = "met.json"
@@ -87,21 +88,24 @@ def start_identity(
             "remove this host from its groups and start with an empty directory"
         )
     else:
-        identity = Identity(cluster_id, random((1 << 63) - 1) + 1, 1, promise_us, log_end)
+        identity = Identity(cluster_id, random(RANDOM_ID_MAX) + 1, 1, promise_us, log_end)
     starts = (random((1 << 63) - 1) + 1, *identity.starts[: STARTS_KEPT - 1])
     identity = attrs.evolve(identity, starts=starts)
     _write(files, data_dir, identity)
     return identity
 
 
-def begin_anew(files: Files, data_dir: str, random: Random) -> None:
-    """The folder has no log. If it has an identity all the same, its log was taken away, and with it what its
-    members promised: it is another host from now on.
+def check_never_started(files: Files, data_dir: str) -> None:
+    """For a folder without a log, before one is made: a later start would find that one.
 
-    To be called before a log is made: a host that is killed in between would find one, and keep its name.
+    Raises: StorageFailed if it has had a log.
     """
-    if (found := _read(files, data_dir)) is not None:
-        _write(files, data_dir, attrs.evolve(found, host_id=random((1 << 63) - 1) + 1, log_end=(0, 0)))
+    if _read(files, data_dir) is not None:
+        raise StorageFailed(
+            f"the log in {data_dir}/wal is missing: mount or restore it. If it is lost, start with an empty "
+            "data directory, and --join another host or --restore a backup. To use the snapshots that are "
+            f"left instead, move {NAME} away: see 'Restoring a snapshot' in docs/recovery.md"
+        )
 
 
 def forget_promise(files: Files, data_dir: str, identity: Identity, promise_us: int) -> None:

@@ -614,7 +614,7 @@ class _Creation:
         key = id(membership), id(meta)
         known = self._beginnings.get(key)
         if known is None:
-            known = self._beginnings[key] = (meta.encode(), *_beginning(membership))
+            known = self._beginnings[key] = (meta.encode(), *_beginning(membership, meta))
         return known
 
     def _written(self, part: list[GroupId]) -> None:
@@ -635,13 +635,14 @@ def _what_is_wrong_with(machine: object) -> str:
     return "which is not a StateMachine: subclass StateMachine"
 
 
-def _beginning(membership: Membership | None) -> tuple[HardState, Snapshot]:
+def _beginning(membership: Membership | None, meta: GroupMeta) -> tuple[HardState, Snapshot]:
     """Where a new group's log starts: see `Registry.create_groups`."""
     if membership is None:
         return HardState(), Snapshot()
     # The same on every member whatever the order of the list: that makes it a cluster.
-    point = Snapshot(INITIAL_INDEX, 1, membership.conf_state(), membership.encode())
-    return HardState(term=1, commit=INITIAL_INDEX), point
+    index = INITIAL_INDEX if meta.restored is None else meta.restored[1]
+    point = Snapshot(index, 1, membership.conf_state(), membership.encode())
+    return HardState(term=1, commit=index), point
 
 
 def check_is_new(group_id: GroupId, machine: StateMachine, spoiled: StateMachine | None) -> None:

@@ -13,14 +13,13 @@ from contextlib import suppress
 
 import attrs
 
-from multiraft.engine.groups.contract import applied_of
 from multiraft.engine.groups.forced import Forced
-from multiraft.engine.groups.halves import HALF_INDEX, Split
+from multiraft.engine.groups.halves import Split
 from multiraft.engine.groups.logged import CHECKED_BYTES
 from multiraft.engine.groups.members import Change, Membership
 from multiraft.engine.groups.meta import GroupMeta
 from multiraft.engine.groups.unions import Unite
-from multiraft.engine.snapshots.standing import INITIAL_INDEX, Standing, standing_of
+from multiraft.engine.snapshots.standing import INITIAL_INDEX, Standing, applied_in, standing_of
 from multiraft.errors import MembershipRejected
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine, is_lost, lost_runs
 from multiraft.messages import ConfChange, Run, Snapshot
@@ -132,9 +131,7 @@ def members_in(log: GroupLog) -> Membership:
 
 
 def _standing(log: GroupLog, file: SnapshotFile | None, machine: StateMachine) -> Standing:
-    applied, point = applied_of(machine), log.snapshot_point
-    if applied == HALF_INDEX and point.term == 1:
-        applied = max(applied, point.index)
+    applied, point = applied_in(log, machine), log.snapshot_point
     if file is not None and applied <= file.snapshot.index:
         return Standing(file, file.snapshot.index, restore=applied < file.snapshot.index)
     if point.data and applied < point.index:

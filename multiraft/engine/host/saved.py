@@ -138,13 +138,6 @@ def saved_heads(files: Mapping[GroupId, Path]) -> dict[GroupId, tuple[int, Membe
     return found
 
 
-def has_members(saved: Membership, members: list[dict[str, object]], removed: list[int]) -> bool:
-    """Whether these are its members, as the admin API lists them."""
-    present = [(id_, saved.members[id_].address, saved.members[id_].role.value) for id_ in saved.present]
-    listed = [(each["id"], each["address"], each["role"]) for each in members]
-    return present == listed and saved.members.keys() - {*saved.present} == {*removed}
-
-
 def why_incomplete(folder: Path, *, all_keys: bool = False) -> str | None:
     """Return what is missing or damaged in a backup, or None. Reads every byte of it.
 

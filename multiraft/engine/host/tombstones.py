@@ -56,7 +56,8 @@ class Tombstones:
         self.merged: dict[GroupId, Merged] = {}
         self._writing = threading.Lock()
         self._end: int | None = None
-        """Where the next line goes. None: the file is to be written anew."""
+        """Where the next line goes. None: the file is to be written anew. That holds after each start: a line
+        whose sync has failed can still be read until a power cut, and later lines would follow a hole."""
         data = read_file(files, self._path)
         if data is not None:
             try:
@@ -82,8 +83,6 @@ class Tombstones:
                 if place < len(lines) or rest:
                     raise
                 return
-        if not rest and json.loads(first)["format"] == FORMAT:
-            self._end = len(data)
 
     def _keep(self, row: list[int]) -> None:
         if len(row) <= 3:

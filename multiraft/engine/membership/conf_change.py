@@ -110,7 +110,7 @@ class ConfChanges:
         """The group has these members now. `complete`: no joint configuration is in force."""
         leader, version = group.leader, group.membership.version
         keys, group.membership = group.membership.key_range, membership
-        if keys is not None and keys.end is not None and keys != membership.key_range:
+        if keys is not None and keys != membership.key_range:
             Tail.of(group).reshaped(membership.version, keys.end)
         self._routes.connect(group)
         group.members_changed(leader)

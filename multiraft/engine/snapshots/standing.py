@@ -75,6 +75,23 @@ def _check_reached(log: GroupLog, files: list[SnapshotFile]) -> None:
             )
 
 
+def begins_empty(log: GroupLog) -> bool:
+    """Whether the log still begins where its group did, with an empty machine."""
+    point = log.snapshot_point
+    if point.index <= INITIAL_INDEX:
+        return True
+    return point.term == 1 and GroupMeta.decode(log.meta).restored == (0, point.index)
+
+
+def applied_in(log: GroupLog, machine: StateMachine) -> Index:
+    """The index whose state the machine has. A new one does not know where its log began."""
+    applied, point = applied_of(machine), log.snapshot_point
+    is_new_half = applied == HALF_INDEX and point.term == 1  # no leader has that term
+    if is_new_half or (not applied and point.index > INITIAL_INDEX and begins_empty(log)):
+        return max(applied, point.index)
+    return applied
+
+
 def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine) -> Standing:
     """How to bring `machine` up to its group's snapshot.
 
@@ -85,9 +102,7 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     """
     _check_reached(log, files)
     file = usable_file(log, files) or log.state_file()
-    applied = applied_of(machine)
-    if applied == HALF_INDEX and log.snapshot_point.term == 1:  # where it began: no leader has that term
-        applied = max(applied, log.snapshot_point.index)
+    applied = applied_in(log, machine)
     if applied > log.last_index():
         raise StorageFailed(
             f"group {log.group}: the state machine has applied up to {applied}, but the log ends at "

@@ -14,6 +14,7 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.machine.standing import key_range, leads
 from multiraft.database_errors import BackupFailed
+from multiraft.engine.groups.checks import mismatch_reason
 from multiraft.engine.groups.group import Group
 from multiraft.engine.groups.later import Later
 from multiraft.errors import MultiraftError
@@ -170,6 +171,9 @@ class Pins(Pinning[tuple[View, Parts, Parts]]):
 
     async def _serve(self, method: str, id_: bytes, *arguments: Any) -> object:
         if method == READ:
+            group = self._replicas.host.groups.get(arguments[1])
+            if group is not None and (reason := mismatch_reason(group)):
+                raise BackupFailed(reason)
             return await self._read(id_, *arguments)
         if method == PIN and id_ not in self._pinned and len(self._pinned) >= BACKUPS_MAX:
             oldest = min(self._pinned, key=lambda each: self._pinned[each].lease.deadline)

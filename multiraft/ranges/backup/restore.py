@@ -7,9 +7,11 @@ import shutil
 from pathlib import Path
 
 from multiraft.backup import STAGING, read_manifest
+from multiraft.cluster.bootstrap.origin import restored_from
 from multiraft.engine.host.open import locked
-from multiraft.engine.host.saved import why_incomplete
+from multiraft.engine.host.saved import label_of_backup, why_incomplete
 from multiraft.errors import ConfigError
+from multiraft.label import write_label
 from multiraft.ranges.backup.chain import Chain
 from multiraft.runtime.system import sync_directory
 
@@ -17,7 +19,7 @@ from multiraft.runtime.system import sync_directory
 def stage(backup: str | None, data_dir: str) -> str | None:
     """Verify a backup before anything is written, and return the full backup to restore from.
 
-    A host that has run before does not need its backup any more, so that is not even read.
+    A host that has run before does not need its backup any more: see `check_origin`.
 
     Raises:
         ConfigError: Names what is missing or damaged.
@@ -43,6 +45,7 @@ def stage(backup: str | None, data_dir: str) -> str | None:
             return backup
         with locked(data_dir):  # another start may be writing the same files
             if read_manifest(staging / name) is None:
+                write_label(staging / name, restored_from(label_of_backup(folder), backup))
                 Chain(folder).write_full(staging / name)
     except OSError as error:
         raise ConfigError("restore", f"cannot write to {staging}: {error}") from error

@@ -12,7 +12,7 @@ from multiraft.config import HostConfig
 from multiraft.engine.environment import Environment, MemoryDeparted, WallClock
 from multiraft.engine.host.identity import (
     Identity,
-    begin_anew,
+    check_never_started,
     known_log_end,
     start_identity,
 )
@@ -176,7 +176,7 @@ class Process(ABC):
             cache_bytes=cache_bytes,
             total_bytes=total_bytes,
             reached=known_log_end(self.files, DATA_DIR),
-            before_first=partial(begin_anew, self.files, DATA_DIR, random),
+            before_first=partial(check_never_started, self.files, DATA_DIR),
         )
         settings = HostSettings.of(self.config)
         identity = start_identity(
