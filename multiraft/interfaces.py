@@ -138,8 +138,8 @@ class StateMachine:
     """
 
     library_version: str | None = None
-    """A library that results depend on, such as "SQLite 3.40.1". Status warns if hosts differ in it.
-    List it in `multiraft_hooks`.
+    """A library that results depend on, such as "SQLite 3.40.1". A host with another than its cluster's
+    refuses to start. List it in `multiraft_hooks`.
     """
 
     check_proposal: Callable[[bytes], None] | None = None
