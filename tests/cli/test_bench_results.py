@@ -6,6 +6,7 @@ import json
 from collections import Counter
 
 import attrs
+import httpx
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,7 +17,7 @@ from multiraft.cli.lab.limits import Limits
 from multiraft.cli.lab.meter import NAMES_MAX, OTHER, Meter, quantile_ms, rounded_us
 from multiraft.cli.lab.plan import Plan
 from multiraft.cli.lab.results import record_of, summary
-from multiraft.cli.lab.scrape import parse
+from multiraft.cli.lab.scrape import Scraper, parse
 from multiraft.cli.lab.sweep import Point
 from multiraft.cli.lab.words import failure_periods
 from multiraft.errors import NoLeader
@@ -200,3 +201,20 @@ def test_a_shared_port_has_the_metrics_of_several_hosts():
     assert parse(page, "a:2", 0).leading == 4
     with pytest.raises(ValueError, match="no metrics"):
         parse(page, "a:3", 0)
+
+
+async def test_a_load_balancer_is_not_taken_for_one_host():
+    def answer(_request):
+        host, cpu_s = next(turns)
+        series = f'multiraft_host_info{{address="{host}"}} 1.0\nprocess_cpu_seconds_total {cpu_s}\n'
+        return httpx.Response(
+            200, text=f"multiraft_groups_leading 1\nprocess_resident_memory_bytes 9\n{series}"
+        )
+
+    turns = itertools.cycle([("a:1", 1), ("a:1", 2), ("b:1", 500)])
+    async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
+        scraper = Scraper(http, "http", {"a:1": ["front:1"]})
+        for _ in range(6):
+            await scraper.look()
+    assert (scraper.usage(), scraper.outages(0)) == ({}, [])
+    assert "load balancer" in scraper.warnings()[0]

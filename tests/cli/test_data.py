@@ -12,7 +12,9 @@ from multiraft import sync
 from multiraft.cli.main import run
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import keys
-from multiraft.ranges.model.standard import LOADING
+from multiraft.ranges.model.functions import STANDARD
+from multiraft.ranges.model.item import INCOMPLETE
+from multiraft.ranges.model.standard import LOAD, LOAD_PART, LOADING
 from tests.ranges.hosts import lease, push
 
 pytestmark = pytest.mark.slow
@@ -107,7 +109,8 @@ def test_a_live_restore_brings_back_only_what_is_missing(store, cli, tmp_path):
         cli("backup", tmp_path / "next", "--base", tmp_path / "full", token="admin")
     before = state()
     db.clear()
-    db.put_many({b"u/kept": b"new", b"u/list": LOADING})
+    db.put(b"u/kept", b"new")
+    db.call(STANDARD[LOAD], b"u/list", False, LOADING, 0, 0, [(b"name", b"")])  # as 0.7 has left it
     assert restore("--dry-run") == (4, 1)
     assert db.count() == 2
     assert restore() == (4, 1)
@@ -117,6 +120,31 @@ def test_a_live_restore_brings_back_only_what_is_missing(store, cli, tmp_path):
     assert state() == before
     assert client.lrange("u/list", 0, -1) == [b"%d" % n for n in range(4500)]
     assert "need --live" in cli("restore", tmp_path / "next", "--dry-run", status=2)
+
+
+def test_nobody_sees_or_changes_a_part_of_the_fields_of_a_live_restore(store, cli, tmp_path):
+    db, client, *_ = store
+    client.hset("half", mapping=dict.fromkeys(range(4500), "v"))
+    cli("backup", tmp_path / "whole", token="admin")
+    first_part = (STANDARD[LOAD_PART], b"half", True, INCOMPLETE, b"", 1, 0, [(b"name", b"")])
+    assert db.call(*first_part)
+    for call in (
+        lambda: client.hlen("half"),
+        lambda: client.hset("half", 1, 2),
+        lambda: client.expire("half", 9),
+    ):
+        with pytest.raises(redis.ResponseError, match="being restored"):
+            call()
+    assert "being restored" in cli("get", "half")
+    cli("backup", tmp_path / "during", token="admin")
+    assert "was incomplete" in cli("restore", tmp_path / "during", "--live", "--prefix", "half", status=1)
+    assert "restored 1 key" in cli("restore", tmp_path / "whole", "--live", "--prefix", "half")
+    assert len(client.hgetall("half")) == client.hlen("half") == 4500
+    db.call(*first_part)
+    client.set("half", LOADING)
+    assert not db.call(STANDARD[LOAD_PART], b"half", INCOMPLETE, 0, b"", 1, 0, [])
+    assert "skipped 1 existing" in cli("restore", tmp_path / "whole", "--live", "--prefix", "half")
+    assert db.get(b"half") == LOADING
 
 
 def test_hot_keys_need_the_data_token(store, cli):

@@ -72,19 +72,19 @@ def host_id(files: MemoryFiles) -> object:
     return json.loads(files.read_file(f"{DATA}/host.json"))["host_id"]
 
 
-def test_a_host_whose_log_was_lost_is_another_one_wherever_its_start_is_cut() -> None:
-    """Else it would vote under its old name, though it forgot its vote."""
-    for cut in range(40):
-        files = MemoryFiles()
-        live(files)
-        before = host_id(files)
-        for name in files.list(f"{DATA}/wal"):
-            files.remove(f"{DATA}/wal/{name}")
-        files.sync_folder(f"{DATA}/wal")
-        run_into_death(files, lambda files=files: opened(files), cut)  # type: ignore[misc]  # no capture of it
-        files.crash(random.Random(cut).randrange)
-        opened(files)
-        assert host_id(files) != before, f"killed at operation {cut}"
+def test_a_host_whose_log_is_missing_is_refused_until_its_name_is_gone() -> None:
+    """Else it would serve no data, or vote under its old name, though it forgot its vote."""
+    files = MemoryFiles()
+    live(files)
+    before = host_id(files)
+    for name in files.list(f"{DATA}/wal"):
+        files.remove(f"{DATA}/wal/{name}")
+    for _ in range(2):
+        with pytest.raises(StorageFailed, match=r"wal is missing.*If it is lost"):
+            opened(files)
+    files.remove(f"{DATA}/host.json")
+    opened(files)
+    assert before != host_id(files) < 1 << 53
 
 
 def without_the_last_segment(files: MemoryFiles) -> None:

@@ -32,6 +32,16 @@ def test_who_left_is_remembered_over_a_power_cut() -> None:
     assert [(7, 3) in again, (8, 2) in again, (9, 1) in again] == [False] * 3
 
 
+def test_no_line_goes_behind_one_whose_sync_may_have_failed_before_the_start(tmp_path: Path) -> None:
+    """That one is in the page cache alone. A power cut would leave zeros in the middle of the file."""
+    Tombstones(OsFiles(), str(tmp_path)).add(7, 1)
+    with open(tmp_path / tombstones.NAME, "r+b") as old:
+        Tombstones(OsFiles(), str(tmp_path)).add(8, 1)
+        old.seek(-4, 2)
+        old.write(bytes(4))
+    assert Tombstones(OsFiles(), str(tmp_path)).groups() == {7, 8}
+
+
 def test_what_a_group_was_taken_into_is_remembered() -> None:
     files = MemoryFiles()
     files.make_folder("/d")

@@ -1,5 +1,7 @@
 """One `multiraft backup` fetches every range, wherever it is and however it changes meanwhile."""
 
+import json
+import shutil
 from contextlib import ExitStack
 from functools import partial
 
@@ -85,7 +87,7 @@ def test_the_healthy_ranges_beside_a_broken_one_can_be_restored(tmp_path, is_dro
         assert "1 of 2 groups saved" in backup(status=1)
         if is_dropped:
             cluster.drop_range(b"m", force=True)
-            assert "now complete" in backup()
+            assert "1 of 1 group saved" in backup()
         else:  # as docs/backup.md says
             (tmp_path / "backup/groups.json").write_text('{"format": 1, "groups": [], "all_keys": false}')
     assert restored(tmp_path, ranges="explicit") == [(b"", 1)]
@@ -138,3 +140,53 @@ def test_a_restore_that_made_no_range_is_forgotten(tmp_path, monkeypatch):
     for count in (1, 2):
         with opened(tmp_path / "restored") as cluster:
             assert cluster.propose(b"a", b"") == count
+
+
+def test_the_run_after_a_failed_one_fetches_all_ranges_again(tmp_path):
+    with opened(tmp_path / "a", boundaries=[b"m"]) as cluster:
+        with pytest.raises(StateMachineFailed):
+            cluster.propose(b"m", b"poison")
+        backup = partial(command, "backup", tmp_path / "backup", "--host", cluster.host.http_address)
+        assert "1 of 2 groups saved" in backup(status=1)
+        cluster.propose(b"a", b"")
+        assert "nothing was saved" in backup(status=1)
+        assert (tmp_path / "backup/1.snap").exists()
+        cluster.drop_range(b"m", force=True)
+        backup()
+    assert restored(tmp_path, ranges="explicit") == [(b"", 1)]
+
+
+def test_a_restore_has_the_settings_of_its_backup_but_is_not_paused(tmp_path):
+    with opened(tmp_path / "a") as cluster:
+        cluster.configure(copies=5, idempotency_s=9000, leader_zones=["one"], paused=True)
+        command("backup", tmp_path / "backup", "--host", cluster.host.http_address)
+    with opened(tmp_path / "b", restore=str(tmp_path / "backup")) as cluster:
+        found = cluster.configure()
+    assert (found.copies, found.idempotency_s, found.leader_zones, found.paused) == (5, 9000, ("one",), False)
+
+
+def test_a_host_with_data_takes_only_the_backup_that_it_has_come_from(tmp_path):
+    def start(backup, name="restored"):
+        with opened(tmp_path / name, restore=str(tmp_path / backup)) as cluster:
+            return cluster.propose(b"a", b"")
+
+    with opened(tmp_path / "a") as cluster:
+        for name in ("monday", "tuesday"):
+            cluster.propose(b"a", b"")
+            command("backup", tmp_path / name, "--host", cluster.host.http_address)
+    with pytest.raises(ConfigError, match="has data of its own"):
+        start("monday", "a")
+    assert [start("monday"), start("monday")] == [2, 3]
+    (tmp_path / "monday").rename(tmp_path / "moved")
+    assert [start("monday"), start("moved")] == [4, 5]
+    shutil.copytree(tmp_path / "tuesday", tmp_path / "monday")
+    for other in ("tuesday", "monday", "mistyped"):
+        with pytest.raises(ConfigError, match="from another backup"):
+            start(other)
+    for name in ("a", "restored"):  # as 0.7 has left them
+        label = json.loads((tmp_path / name / FILE).read_text())
+        del label["restored"], label["library"], label["settings"]
+        (tmp_path / name / FILE).write_text(json.dumps(label))
+    with pytest.raises(ConfigError, match="has data of its own"):
+        start("moved", "a")
+    assert start("moved") == 6

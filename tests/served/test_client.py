@@ -5,6 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
+import httpx
 import pytest
 import trio
 
@@ -27,6 +28,7 @@ from tests.served.hosts import TALLY, command, start_all, until, wait_ready
 
 pytestmark = pytest.mark.slow
 NUMBERS = count(1000)
+CBOR = {"Content-Type": "application/vnd.multiraft.db+cbor"}
 
 
 @pytest.fixture(scope="module")
@@ -91,6 +93,7 @@ def test_mistakes_fail_at_once_and_apply_nothing(cluster, key):
     assert cluster.query(key, key) == 1
 
 
+@pytest.mark.parametrize("cluster", ["websocket"], indirect=True)
 def test_a_lost_reply_never_applies_a_proposal_twice(cluster, key, monkeypatch):
     def lose_first(self, request, body):
         if b"propose" in request.body and request.body not in lost:
@@ -107,6 +110,22 @@ def test_a_lost_reply_never_applies_a_proposal_twice(cluster, key, monkeypatch):
     with pytest.raises(OutcomeUnknown):
         cluster.propose_many([(key, b"")])
     assert cluster.query(key, key) == 3
+
+
+@pytest.mark.parametrize("cluster", ["post"], indirect=True)
+def test_a_post_that_a_proxy_repeats_applies_once(cluster, key, addresses, monkeypatch):
+    def repeating(self, request, body):
+        if b"propose" in request.body:
+            urls = [f"http://{address}/cluster/v1" for address in addresses]
+            repeated.extend(httpx.post(url, content=request.body, headers=CBOR) for url in urls)
+        answer(self, request, body)
+
+    answer, repeated = link.Link._answer, []
+    monkeypatch.setattr(link.Link, "_answer", repeating)
+    assert cluster.propose(key, b"") == 1
+    assert cluster.propose_many([(key, b""), (key + b"a", b""), (key, b"")]) == [2, 1, 3]
+    assert cluster.query(key, key) == 3
+    assert [each.status_code for each in repeated] == [200] * 6
 
 
 def test_entries_wait_and_end_at_a_split(cluster, key, addresses):

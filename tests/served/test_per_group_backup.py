@@ -8,7 +8,7 @@ from multiraft import KeyRange
 from multiraft.cli import backup
 from multiraft.cli.main import run
 from multiraft.cluster import exports
-from tests.served.test_backup import opened
+from tests.served.test_backup import opened, restored
 
 pytestmark = pytest.mark.slow
 
@@ -45,3 +45,26 @@ def test_it_is_incomplete_while_another_host_has_a_range_that_the_table_lacks(tm
             run(["backup", str(tmp_path / "saved"), "--per-group", "--host", cluster.host.http_address]) == 3
         )
     assert "lacks the keys from b'b' on" in capsys.readouterr().err
+
+
+def test_each_run_saves_its_groups_again_and_only_the_last_completes_the_backup(tmp_path, monkeypatch):
+    folder = tmp_path / "backup"
+    with (
+        opened(tmp_path / "a", ranges="explicit") as one,
+        opened(tmp_path / "b", join=[one.host.address]) as other,
+    ):
+        one.configure(copies=1)
+        keys = [b"a", b"g", b"m", b"t"]
+        for key in keys:
+            one.create_range(key, key + b"z")
+
+        def save(cluster):
+            return run(["backup", str(folder), "--per-group", "--host", cluster.host.http_address])
+
+        assert (save(one), run(["verify", str(folder)])) == (3, 1)
+        one.propose_many([(key, b"") for key in keys])
+        with monkeypatch.context() as patch:
+            patch.setattr(backup, "TURN_S", -1)
+            assert save(other) == 1
+        assert (save(one), save(other), run(["verify", str(folder)])) == (3, 0, 0)
+    assert restored(tmp_path, ranges="explicit") == [(key, 1) for key in keys]

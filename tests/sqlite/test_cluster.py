@@ -78,8 +78,6 @@ def test_a_load_test_of_nothing_but_aborts_fails():
 
 
 class Odd(Tenant):
-    library_version = "SQLite 9.9"
-
     def __init__(self, group_id, data_dir):
         super().__init__(group_id, data_dir)
         resource.setrlimit(resource.RLIMIT_NOFILE, (500, 500))
@@ -108,7 +106,6 @@ def test_aborts_reach_clients_status_warns_and_a_damaged_replica_is_rebuilt(tmp_
                 with pytest.raises(Abort, match="syntax"):
                     next(cluster.scan(b"", None, ["nonsense"]))
         status = until(lambda: healthy(hosts[0]))
-        assert f"SQLite 9.9 on {hosts[2].address}" in status
         assert f"{hosts[2].address} uses over 80 % of its 500 open files" in status
         hosts[2].stop()
         (file := hosts[2].data_dir / f"sqlite/{group}.sqlite3").write_bytes(b"x" * 5000)
@@ -117,7 +114,7 @@ def test_aborts_reach_clients_status_warns_and_a_damaged_replica_is_rebuilt(tmp_
             cluster.create_range(b"b", b"c")
             migrate(cluster, b"b")
         until(lambda: healthy(hosts[2]) and file.stat().st_size != 5000)
-        assert "SQLite" not in until(lambda: healthy(hosts[0]))
+        until(lambda: healthy(hosts[0]))
         command("check", "--no-repair", "--host", hosts[0].http)
         with sync.connect_cluster([hosts[2].http], direct=False) as cluster:
             assert cluster.query(b"a", COUNT, stale=True) == [[1800]]

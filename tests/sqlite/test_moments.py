@@ -8,7 +8,8 @@ import pytest
 from multiraft import Entry, LaterVersion, ProposalDropped, StateMachine
 from multiraft.cluster.machine.machines import Guarded, pack_timed
 from multiraft.cluster.machine.receipts import Stored, Token
-from multiraft.runtime.moment import Moment
+from multiraft.errors import StorageFailed
+from multiraft.runtime.moment import Moment, Terms
 from tests.sqlite.machines import NOW_MS, Timed
 
 SQL = b"SELECT strftime('%Y-%m-%d %H:%M:%f'), random(), hex(randomblob(4))"
@@ -30,7 +31,24 @@ def test_each_format_keeps_its_bytes_and_its_values(make, number):
     plain, keyed = machine.apply([Entry(index, 1, each) for index, each in enumerate(proposals, 1)])
     assert (plain, Stored(*keyed).result_for(SQL)) == ([(*row,)], [row])
     with pytest.raises(LaterVersion):
-        machine.apply([Entry(3, 1, cbor2.dumps([5, b"k", SQL]))])
+        machine.apply([Entry(3, 1, cbor2.dumps([6, b"k", SQL]))])
+
+
+def test_format_5_keeps_its_bytes_and_brings_its_own_limits(make):
+    class Named(Text):
+        library_version, _multiraft_library_build, max_steps = "SQLite 1", "", 1
+
+    moment = MOMENT._replace(format=5, terms=Terms("SQLite 1", 10**6, 1 << 20))
+    proposals = [
+        pack_timed(b"k", SQL, moment),
+        pack_timed(b"k", SQL, moment, Token(b"id", NOW_MS, NOW_MS + 1)),
+    ]
+    stored, row = cbor2.loads((FORMATS / "proposals-5.cbor").read_bytes())
+    assert proposals == stored
+    plain, keyed = Guarded(make(1, Named)).apply([Entry(at, 1, each) for at, each in enumerate(stored, 1)])
+    assert (plain, Stored(*keyed).result_for(SQL)) == ([(*row,)], [row])
+    with pytest.raises(StorageFailed, match="with SQLite 1, and this host has SQLite 3"):
+        Guarded(make(2, Text)).apply([Entry(1, 1, stored[0])])
 
 
 @pytest.mark.parametrize("token", [None, Token(b"id", NOW_MS, NOW_MS + 1)])

@@ -136,7 +136,8 @@ def test_a_file_is_loaded_and_dumped(cluster, tmp_path, options):
     db, source = shop(cluster), write_file(tmp_path / "in.sqlite", options)
     db.execute(INSERT, ["once"], idempotency_key="k")
     db.load(source)
-    db.execute(INSERT, ["once"], idempotency_key="k")
+    with pytest.raises(Abort, match="load"):
+        db.execute(INSERT, ["once"], idempotency_key="k")
     assert db.query("SELECT rowid, v FROM f('orphan')").rows == [(40, "orphan")]
     for _ in range(2):
         db.dump(tmp_path / "out.sqlite")
@@ -352,3 +353,37 @@ def test_check_machine_and_check_cluster_give_entries_moments():
         check_cluster(Strict, workload, seeds=1)
         runs.append([*seen])
     assert runs[0] == runs[1] != []
+
+
+def test_a_changed_list_of_scripts_is_refused(cluster):
+    db, third = shop(cluster), "CREATE TABLE third (v)"
+    for changed in ([SCRIPTS[0], third, SCRIPTS[1]], [third], [SCRIPTS[0], f"{SCRIPTS[1]} -- why"]):
+        with pytest.raises(Abort, match="is not the one that the tenant 'acme' has run"):
+            db.migrate(changed)
+    assert db.migrate([f"\ufeff{each}\r\n".replace(" (", "\r\n (") for each in SCRIPTS]) == 2
+    assert (db.migrate(SCRIPTS[:1]), db.migrate(changed, accept_edits=True)) == (2, 2)
+    assert db.migrate([*changed, third]) == 3
+
+
+def test_a_tenant_without_digests_gets_them_from_its_next_migration(cluster, tmp_path):
+    (db := shop(cluster)).load(write_file(tmp_path / "file"))
+    assert db.migrate([f"{SCRIPTS[0]} -- as the file had it"]) == 1
+    with pytest.raises(Abort, match="script 1"):
+        db.migrate(SCRIPTS)
+
+
+def test_a_load_keeps_the_application_id_and_voids_earlier_keys(cluster, tmp_path):
+    (db := shop(cluster)).execute(INSERT, ["lost"], idempotency_key="k")
+    db.load(write_file(tmp_path / "file", "PRAGMA application_id = -77"))
+    with pytest.raises(Abort, match="before a load"):
+        db.execute(INSERT, ["lost"], idempotency_key="k")
+    db.dump(tmp_path / "dump")
+    with closing(sqlite3.connect(tmp_path / "dump")) as dumped:
+        assert dumped.execute("PRAGMA application_id").fetchall() == [(-77,)]
+
+
+@pytest.mark.parametrize("pragma", ["PRAGMA foreign_keys=OFF;", "pragma legacy_alter_table(1)"])
+def test_a_pragma_that_would_end_with_its_call_is_refused(cluster, pragma):
+    with pytest.raises(Abort, match="only within its call"):
+        (db := shop(cluster)).execute(pragma)
+    assert db.batch([pragma, "SELECT 1"])[1].rows == [(1,)]

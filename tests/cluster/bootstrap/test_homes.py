@@ -71,6 +71,7 @@ async def test_what_somebody_wrote_to_stays(tmp_path: Path) -> None:
                     await trio.sleep(0.05)
                 assert await reads(alone, "own", "1")
                 assert (await ask(alone, "PUT", "kv/own")).status_code == 204
+                assert await says(alone, "ready", 503, "another cluster knows this host")
 
 
 async def test_a_host_that_was_removed_serves_no_key(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ def test_every_method_is_passed_on() -> None:
 def test_what_a_later_version_proposed_is_never_passed_over() -> None:
     """Hosts that know it apply it, and their copies would differ from this one."""
     for machine, command in (
-        (Guarded(Deleting()), [FORMAT + 4, b"key", b"data"]),
+        (Guarded(Deleting()), [FORMAT + 5, b"key", b"data"]),
         (Directory(), [FORMAT + 1, "forget", 1]),
         (Directory(), [FORMAT, "unheard of"]),
     ):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import attrs
 import cbor2
 import pytest
@@ -280,7 +282,7 @@ def test_a_move_is_not_over_before_the_new_copies_vote() -> None:
     table.report(GroupRow(1, KeyRange(b"", None), (0, 1), members))
     table.aim(1, [1, 2, 3])
     (place,) = status_of(table, 1, {}).groups
-    assert place.waits == "new replicas have no vote yet"
+    assert place.waits == "a replica is moving to hosts 2, 3"
     all_vote = tuple(attrs.evolve(each, role=Role.VOTER) for each in members)
     table.report(GroupRow(1, KeyRange(b"", None), (0, 2), all_vote))
     (place,) = status_of(table, 1, {}).groups
@@ -300,3 +302,25 @@ def test_a_drain_that_waits_for_room_costs_the_directory_no_voter() -> None:
     assert other.voteless() == {3}, "another one can take its vote"
     table.report(GroupRow(1, KeyRange(), (0, 2), members[:2]))
     assert table.voteless() == {3}, "it has nothing more, and is to be switched off"
+
+
+def test_a_restored_range_is_not_in_place_before_the_settings_are_stored() -> None:
+    table = Table()
+    for number in (1, 2, 3):
+        table.register(number, f"h{number}:1", "")
+    table.report(GroupRow(1, KeyRange(), (0, 1), (Member(1, "h1:1"),)))
+    assert status_of(table, 1, {}).groups[0].waits == "2 of 3 replicas are missing; scheduled"
+
+
+def test_format_6_keeps_where_created_ranges_begin() -> None:
+    table = Table()
+    table.register(1, "h1:1", "")
+    table.allocate((), (), explicit=True)
+    table.drop(table.create(7, KeyRange(b"a", b"b"), [1]), KeyRange(b"a", b"b"))
+    assert cbor2.loads(table.encode())[0] == 5, "as long as a host may go back"
+    table.drop(table.create(8, KeyRange(b"a", b"b"), [1]), KeyRange(b"a", b"b"), 40)
+    table.create(9, KeyRange(b"a", b"b"), [1])
+    stored = (Path(__file__).parents[2] / "formats/directory-6.cbor").read_bytes()
+    assert table.copy().encode() == stored
+    assert (cbor2.loads(stored)[0], Table.decode(stored).allocation) == (6, table.allocation)
+    assert (table.allocation.last_index, table.allocation.starts) == (40, {9: 40})

@@ -190,7 +190,7 @@ async def test_a_transaction_that_is_too_large_for_a_batch_still_checks_its_watc
         raise TransactionTooLarge("the result exceeds the limit")
 
     session = Session(await start(fleet), 1)
-    monkeypatch.setattr(multi, "_run_batch", too_large)
+    monkeypatch.setattr(multi, "run_batch", too_large)
     assert await run(session, "WATCH w, MULTI, HEXISTS h f, INCR a, EXEC") == [0, 1]
     assert await run(session, "WATCH w, INCR w, MULTI, HEXISTS h f, INCR a, EXEC") is None
 
