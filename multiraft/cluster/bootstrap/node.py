@@ -180,10 +180,9 @@ class Node:
             nursery.cancel_scope.cancel()
 
     async def _check_origin(self, backup: str) -> None:
-        host, rows = self._host, self.cluster.router.table.groups.values()
-        has_epochs = any(each.meta.former for each in host.groups.values())
-        has_epochs |= any(each.stamp[0] for each in rows)
-        check = partial(check_origin, host.upper.label, backup, host.config.data_dir, has_epochs=has_epochs)
+        host = self._host
+        groups = [(each.generation, each.membership) for each in host.groups.values() if each.id != DIRECTORY]
+        check = partial(check_origin, host.upper.label, backup, host.config.data_dir, groups)
         restored = (await run_in_thread(check)).restored
         host.upper.attach_label(attrs.evolve(host.upper.label, restored=restored))
 

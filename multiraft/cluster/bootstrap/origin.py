@@ -7,6 +7,7 @@ label names the backup that the data has come from.
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -15,9 +16,11 @@ from typing import Final
 import attrs
 
 from multiraft.backup import groups_in, read_manifest
-from multiraft.engine.host.saved import why_incomplete
+from multiraft.engine.groups.members import Membership
+from multiraft.engine.host.saved import saved_heads, why_incomplete
 from multiraft.errors import ConfigError
 from multiraft.label import Label
+from multiraft.types import Role
 
 HEAD_BYTES: Final = 4096
 """The head of a snapshot file has the digest of its content."""
@@ -44,15 +47,15 @@ def restored_from(label: Label, backup: str) -> Label:
     return attrs.evolve(label, restored=(id_, os.path.abspath(backup)))
 
 
-def check_origin(label: Label, backup: str, data_dir: str, *, has_epochs: bool) -> Label:
+def check_origin(label: Label, backup: str, data_dir: str, groups: Sequence[tuple[int, Membership]]) -> Label:
     """For a host that has data. Returns its label.
 
     Args:
-        has_epochs: Some range was restored or forced. Data of 0.7 or earlier shows no more than that.
+        groups: The generation and the members of each range on this host.
 
     Raises: ConfigError.
     """
-    if label.restored is None and has_epochs:
+    if label.restored is None and _may_be_restored(groups, backup):
         return restored_from(label, backup)
     if label.restored:
         id_, path = label.restored
@@ -63,6 +66,17 @@ def check_origin(label: Label, backup: str, data_dir: str, *, has_epochs: bool) 
         "restore",
         f"{backup} was not restored, because {data_dir} has data {source}. Use an empty data directory to "
         "restore it, or remove the option to go on with this data",
+    )
+
+
+def _may_be_restored(groups: Sequence[tuple[int, Membership]], backup: str) -> bool:
+    """Labels of 0.7 name no backup. A restore removes the members of each group, and begins a generation."""
+    with suppress(ConfigError, OSError):
+        if dict(groups).keys() & dict(saved_heads(groups_in(backup)).values()).keys():
+            return False
+    return not groups or any(
+        group.spent or any(each.role is Role.REMOVED for each in group.members.values())
+        for _, group in groups
     )
 
 
