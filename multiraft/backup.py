@@ -252,7 +252,9 @@ class BackupWriter:
         """Before the snapshots, or they could be restored without it. A plain database needs none."""
         if not range_files(self.folder):
             self.discard(())
-        if label is not None and (label.layer == MACHINES or label.application or label.settings):
+        if label is not None and (
+            label.layer == MACHINES or label.application or label.settings or label.restored
+        ):
             write_label(self.folder, label.extended(read_label(self.folder) or label))
 
     def add_groups(self, staged: Mapping[int, Path], label: Label | None) -> None:
@@ -261,16 +263,20 @@ class BackupWriter:
         self._move_in(staged)  # the files must be durable before the index demands them
         extend_index(self.folder, groups_in(self.folder))
 
-    def is_of_another(self, cluster: bytes) -> bool:
+    def unfinished_by(self) -> bytes | None:
+        """The identity of the cluster whose backup was begun here, and has not ended."""
         source = self.folder / UNFINISHED
-        return source.exists() and source.read_bytes() != cluster
+        return source.read_bytes() if source.exists() else None
+
+    def begin_ranges(self, cluster: bytes) -> None:
+        system.write_file(self.folder / UNFINISHED, BytesIO(cluster))
 
     def add_ranges(
         self, staged: Mapping[int, Path], label: Label | None, index: BackupIndex, cluster: bytes
     ) -> None:
         """Move snapshots into an incomplete backup of `cluster`. `index` also lists failed ranges."""
         if staged:  # the index first, so that a backup that lacks a file is recognised as incomplete
-            system.write_file(self.folder / UNFINISHED, BytesIO(cluster))
+            self.begin_ranges(cluster)
             self.save_label(label)
             system.write_file(self.folder / INDEX, BytesIO(index.encode()))
         self._move_in(staged)

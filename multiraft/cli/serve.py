@@ -15,7 +15,7 @@ import trio
 
 from multiraft.cli.exits import DONE, REMOVED
 from multiraft.cli.settings import settings_option
-from multiraft.config import HostConfig, config_from, dialable, normalize_address
+from multiraft.config import HostConfig, config_from, dialable, normalize_address, placed
 from multiraft.kv.config import (
     DEFAULT_GROUPS,
     HOSTS_MAX,
@@ -113,7 +113,10 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     "`multiraft join` or `multiraft host replace`.",
 )
 @click.option(
-    "--restore", metavar="DIR", help="Start a new cluster from this backup. A host with other data refuses."
+    "--restore",
+    metavar="DIR",
+    callback=lambda _context, _option, path: path and placed(path, "restore"),
+    help="Start a new cluster from this backup. A host with other data refuses.",
 )
 @click.option(
     "--hosts",

@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+from multiraft.errors import StorageFailed
+
+
+class OtherLibrary(StorageFailed):
+    """A replica lags behind a change of the version. Its host is sound, and a copy of the state mends it."""
+
 
 def library_of(kind: type) -> str:
     """The `library_version` of a state machine's class, with its build if that is known. Empty: none."""

@@ -64,8 +64,6 @@ class File:
         self._path, self._lock = path, threading.RLock()
         self._db: Connection | None = None
         self._index: int | None = None
-        self._is_foreign = False
-        """Another version of SQLite has written it, and its indexes have yet to be rebuilt."""
 
     @property
     def applied_index(self) -> int:
@@ -73,8 +71,11 @@ class File:
         if self._index is None:
             with self._lock, _as_damage(self._path):
                 self._remove("-incoming")  # of an interrupted restore or load
-                self._is_foreign = writer_of(self._path) not in (None, sqlite3.sqlite_version)
-                self._index = (_index_at(self._path) or 0) if os.path.exists(self._path) else 0
+                writer = writer_of(self._path)
+                index = (_index_at(self._path) or 0) if os.path.exists(self._path) else 0
+                if index and writer not in (None, sqlite3.sqlite_version):
+                    _rebuild_indexes(self._path)
+                self._index = index
         return self._index
 
     @applied_index.setter
@@ -120,8 +121,6 @@ class File:
         if not (expected := self.applied_index):
             system.make_directories(Path(self._path).parent)
         _ensure_temporary_folder(os.path.dirname(self._path))
-        if self._is_foreign and expected and os.path.exists(self._path):
-            self._rebuild_indexes()
         db = Connection(self._path, native_dates=native_dates)
         with ExitStack() as on_error, _as_damage(self._path):
             on_error.callback(db.release)
@@ -132,20 +131,6 @@ class File:
                 raise StorageFailed(f"{self._path} was deleted or replaced while the host ran")
             on_error.pop_all()
         return db
-
-    def _rebuild_indexes(self) -> None:
-        """The pragma writes the header, which then names this version, in the same transaction."""
-        with closing(sqlite3.connect(self._path, isolation_level=None)) as db, _as_damage(self._path):
-            db.executescript(f"BEGIN; PRAGMA application_id = {APPLICATION_ID}")
-            try:
-                rebuild_computed(db)
-            except sqlite3.IntegrityError as error:
-                raise StorageFailed(
-                    f"{self._path} does not fit SQLite {sqlite3.sqlite_version}: {error}. Go back to the "
-                    "former version, and correct those rows"
-                ) from None
-            db.execute("COMMIT")
-        self._is_foreign = False
 
     def close(self) -> None:
         with self._lock:
@@ -238,12 +223,14 @@ class File:
                     system.sync_all(file.fileno())
                 if (index := _index_at(incoming, "?immutable=1")) is None:
                     raise ValueError("the snapshot was not written by a SqliteMachine")
+                if writer_of(incoming) != sqlite3.sqlite_version:
+                    _rebuild_indexes(incoming)
                 self.delete()  # first: SQLite would apply the old WAL to the new file
                 os.rename(incoming, self._path)
             finally:
                 self._remove("-incoming")
             system.sync_directory(os.path.dirname(self._path))
-            self._index, self._is_foreign = index, writer_of(self._path) != sqlite3.sqlite_version
+            self._index = index
 
     def delete(self) -> None:
         with self._lock:
@@ -251,7 +238,7 @@ class File:
             # The database first: without its WAL it may be torn, whereas SQLite ignores a lone WAL.
             self._remove("")
             self._remove("-wal", "-shm", "-journal")
-            self._index, self._is_foreign = 0, False
+            self._index = 0
 
     def _remove(self, *suffixes: str) -> None:
         found = [name for each in suffixes if os.path.exists(name := self._path + each)]
@@ -259,6 +246,21 @@ class File:
             os.unlink(name)
         if found:
             system.sync_directory(os.path.dirname(self._path))
+
+
+def _rebuild_indexes(path: str) -> None:
+    """The pragma writes the header, which then names this version, in the same transaction."""
+    _ensure_temporary_folder(os.path.dirname(path))
+    with closing(sqlite3.connect(path, isolation_level=None)) as db, _as_damage(path):
+        db.executescript(f"BEGIN; PRAGMA application_id = {APPLICATION_ID}")
+        try:
+            rebuild_computed(db)
+        except sqlite3.IntegrityError as error:
+            raise StorageFailed(
+                f"{path} does not fit SQLite {sqlite3.sqlite_version}: {error}. Go back to the "
+                "former version, and correct those rows"
+            ) from None
+        db.execute("COMMIT")
 
 
 @contextmanager

@@ -12,9 +12,8 @@ import attrs
 import cbor2
 
 from multiraft.database_errors import Abort
-from multiraft.errors import StorageFailed
 from multiraft.interfaces import StateMachine
-from multiraft.runtime.library_version import library_of
+from multiraft.runtime.library_version import OtherLibrary, library_of
 from multiraft.runtime.moment import Moment, Terms
 from multiraft.sqlite import rebuilds, uploads
 from multiraft.sqlite.builds import own_build
@@ -93,7 +92,7 @@ class SqliteMachine(StateMachine):
         results = []
         for entry in entries:
             if (terms := terms_of(entry)) and terms.library != self.__library:
-                raise StorageFailed(
+                raise OtherLibrary(
                     f"entry {entry.index} must be applied with {terms.library}, and this host has "
                     f"{self.__library}: see 'Another version of SQLite' in docs/upgrading.md"
                 )

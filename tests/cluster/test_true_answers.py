@@ -67,3 +67,29 @@ async def test_a_proposal_is_not_shown_where_the_log_has_lost_its_range_s_end(fl
     with pytest.raises(EntriesCompacted) as caught:
         await take(a.node.entries(b"a", after), 1)
     assert caught.value.index > after
+
+
+@simulated
+async def test_nor_is_an_index_of_a_range_that_was_merged_into_the_dropped_one(fleet):
+    (a,) = await start(fleet, 1)
+    await a.node.create_range(b"a", b"m")
+    await a.node.create_range(b"m", b"z")
+    await a.node.propose_many([(b"p", b"p:old")] * 50)
+    (old, _) = (await take(a.node.entries(b"p"), 50))[-1]
+    await reshape(a.node.merge, b"m")
+    await a.node.drop_range(b"a")
+    await a.node.create_range(b"a", b"z")
+    await a.node.propose_many([(b"p", b"p:new")] * 100)
+    with pytest.raises(RangeChanged, match="dropped"):
+        await take(a.node.entries(b"p", old), 1)
+
+
+@simulated
+async def test_a_repeat_of_several_proposals_applies_only_those_that_are_missing(fleet):
+    a, b, _ = await start(fleet, 3)
+    await a.node.create_range(b"k", b"l")
+    pairs = [(b"k", b"k:%d" % number) for number in range(300)]
+    assert await a.node._propose_many(pairs[:7], b"once") == [*range(1, 8)]
+    for host in (b, a):
+        assert await host.node._propose_many(pairs, b"once") == [*range(1, 301)]
+    assert len(await a.node.query(b"k", b"k")) == 300

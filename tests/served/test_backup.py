@@ -183,10 +183,26 @@ def test_a_host_with_data_takes_only_the_backup_that_it_has_come_from(tmp_path):
     for other in ("tuesday", "monday", "mistyped"):
         with pytest.raises(ConfigError, match="from another backup"):
             start(other)
+    shutil.rmtree(tmp_path / "monday")
+    with opened(tmp_path / "restored", restore=str(tmp_path / "monday")) as cluster:  # a nightly job
+        command("backup", tmp_path / "monday", "--host", cluster.host.http_address)
+    assert start("monday") == 6
     for name in ("a", "restored"):  # as 0.7 has left them
         label = json.loads((tmp_path / name / FILE).read_text())
         del label["restored"], label["library"], label["settings"]
         (tmp_path / name / FILE).write_text(json.dumps(label))
     with pytest.raises(ConfigError, match="has data of its own"):
         start("moved", "a")
-    assert start("moved") == 6
+    assert start("moved") == 7
+
+
+@pytest.mark.parametrize("options", [[], ["--per-group"]])
+def test_what_is_left_of_a_backup_is_never_replaced_by_an_empty_cluster_s(tmp_path, options):
+    folder = tmp_path / "backup"
+    with opened(tmp_path / "a", boundaries=[b"m"]) as cluster:
+        command("backup", folder, "--host", cluster.host.http_address)
+    lost, kept = folder.glob("*.snap")
+    lost.unlink()
+    with opened(tmp_path / "b", ranges="explicit") as cluster:
+        assert run(["backup", str(folder), *options, "--host", cluster.host.http_address]) == 1
+    assert kept.exists()

@@ -128,6 +128,12 @@ def test_a_post_that_a_proxy_repeats_applies_once(cluster, key, addresses, monke
     assert [each.status_code for each in repeated] == [200] * 6
 
 
+@pytest.mark.parametrize("cluster", ["post"], indirect=True)
+def test_an_error_of_one_of_several_proposals_is_not_retried_over_post(cluster, key):
+    with pytest.raises(ProposalTooLarge), sync.timeout(10):
+        cluster.propose_many([(key, b""), (key + b"a", bytes(1_100_000))])
+
+
 def test_entries_wait_and_end_at_a_split(cluster, key, addresses):
     entries = cluster.entries(key)
     with pytest.raises(TimeoutError), sync.timeout(0.3):

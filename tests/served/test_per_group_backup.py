@@ -62,6 +62,8 @@ def test_each_run_saves_its_groups_again_and_only_the_last_completes_the_backup(
             return run(["backup", str(folder), "--per-group", "--host", cluster.host.http_address])
 
         assert (save(one), run(["verify", str(folder)])) == (3, 1)
+        with opened(tmp_path / "c") as stranger:
+            assert save(stranger) == 1
         one.propose_many([(key, b"") for key in keys])
         with monkeypatch.context() as patch:
             patch.setattr(backup, "TURN_S", -1)

@@ -2,11 +2,12 @@
 
 import json
 import sqlite3
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from multiraft import Abort, ClusterMismatch, ConfigError, HostConfig, sync
+from multiraft import Abort, ClusterMismatch, ConfigError, HostConfig, StateMachineFailed, sync
 from multiraft.cluster import ClusterConfig
 from multiraft.label import FILE
 from multiraft.runtime.library_version import library_of, writer_of
@@ -127,3 +128,51 @@ def test_replicas_with_other_limits_do_what_the_proposer_does(tmp_path, limit):
         with pytest.raises(Abort, match=limit):
             tenants[1].execute(job)
         assert [each.query("SELECT max(rowid) FROM t").rows for each in tenants] == [[(20_000,)]] * 3
+
+
+def test_a_function_s_host_with_another_sqlite_does_not_join(folder, tmp_path, monkeypatch):
+    with opened(folder) as first:
+        monkeypatch.setattr(sqlite3, "sqlite_version", "9.9")
+        with pytest.raises(ClusterMismatch, match=r"this one SQLite 9\.9"):
+            opened(tmp_path / "b", newer, join=[first.host.address]).__enter__()
+
+
+def test_a_unique_index_that_no_longer_holds_stops_its_tenant_at_the_start(folder):
+    (file,) = folder.glob("sqlite/*.sqlite3")
+    with closing(sqlite3.connect(file)) as db:
+        db.create_function("round", 1, int, deterministic=True)
+        db.execute("CREATE UNIQUE INDEX u ON t (round(p))")
+    age(file)
+    with opened(folder) as cluster, pytest.raises(StateMachineFailed, match="does not fit SQLite"):
+        Tenant(cluster, "acme").query(FOUND)
+
+
+def test_a_host_that_lags_behind_the_change_in_all_tenants_is_rebuilt(tmp_path):
+    addresses, names = free_addresses(3), ("one", "two")
+
+    def start(at, machines=Tenants, **options):
+        return opened(tmp_path / str(at), machines, addresses[at], join=addresses[: bool(at)], **options)
+
+    with start(0) as first, start(1):
+        with start(2) as last:
+            until(lambda: all([*(tmp_path / str(at)).glob("upgraded-to-*")] for at in range(3)))
+            for name in names:
+                Tenant(first, name).create()
+                Tenant(last, name).execute("CREATE TABLE t (v)")
+        for name in names:
+            Tenant(first, name).execute("INSERT INTO t VALUES (1)")
+        until(lambda: count_in(tmp_path / "0") == count_in(tmp_path / "1") == 2)
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        list(
+            pool.map(lambda at: stack.enter_context(start(at, Newer, library_version="SQLite 9.9")), range(3))
+        )
+        until(lambda: count_in(tmp_path / "2") == 2)
+
+
+def count_in(folder):
+    """The tenants' files that have the row."""
+    found = 0
+    for file in folder.glob("sqlite/*.sqlite3"):
+        with suppress(sqlite3.Error), closing(sqlite3.connect(f"file:{file}?mode=ro", uri=True)) as db:
+            found += len(db.execute("SELECT * FROM t").fetchall())
+    return found

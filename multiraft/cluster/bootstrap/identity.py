@@ -98,7 +98,12 @@ async def check_alike(host: Host, runs: str, address: str) -> Label:
 
 async def why_other_library(host: Host, address: str, label: Label | None = None) -> str | None:
     """A refusal, if the host there has another `library_version`. Raises: The errors of `Host.call`."""
-    if not (own := host.upper.label.library):
+    own = host.upper.label.library
+    if not own and label and label.library.startswith("SQLite ") and " (build " in label.library:
+        import sqlite3  # only `SqliteMachine` names a build, and this host has made no machine yet
+
+        own = f"SQLite {sqlite3.sqlite_version}"
+    if not own:
         return None
     other = (label or (await _ask_runs(host, address))[1]).library or await library_at(host, address)
     if are_alike(own, other):

@@ -17,7 +17,7 @@ import attrs
 
 from multiraft.backup import groups_in, read_manifest
 from multiraft.engine.groups.members import Membership
-from multiraft.engine.host.saved import saved_heads, why_incomplete
+from multiraft.engine.host.saved import label_of_backup, saved_heads, why_incomplete
 from multiraft.errors import ConfigError
 from multiraft.label import Label
 from multiraft.types import Role
@@ -59,7 +59,7 @@ def check_origin(label: Label, backup: str, data_dir: str, groups: Sequence[tupl
         return restored_from(label, backup)
     if label.restored:
         id_, path = label.restored
-        if id_ == _id_of(backup) or (path == os.path.abspath(backup) and _is_deleted(backup)):
+        if id_ == _id_of(backup) or (path == os.path.abspath(backup) and _is_gone(backup, id_)):
             return label
     source = f"from another backup, which was at {label.restored[1]}" if label.restored else "of its own"
     raise ConfigError(
@@ -80,8 +80,11 @@ def _may_be_restored(groups: Sequence[tuple[int, Membership]], backup: str) -> b
     )
 
 
-def _is_deleted(backup: str) -> bool:
+def _is_gone(backup: str, id_: str) -> bool:
+    """Whether it was deleted, or has given way to a backup of the cluster that was restored from it."""
     try:
-        return why_incomplete(Path(backup)) is not None
+        if why_incomplete(Path(backup)) is not None:
+            return True
+        return id_ in (label_of_backup(Path(backup)).restored or ())
     except ConfigError:
         return True

@@ -41,6 +41,7 @@ from multiraft.engine.groups.checks import mismatch_reason
 from multiraft.engine.groups.group import Group
 from multiraft.errors import LaterVersion, StateMachineFailed
 from multiraft.logs import get_logger
+from multiraft.runtime.library_version import OtherLibrary
 from multiraft.types import GroupId, MemberId, Role
 
 WAIT_S: Final = 5.0
@@ -219,6 +220,8 @@ class Rebuilding:
 
     async def _can_run(self, group: Group, known: _Failure) -> bool:
         """Whether this host has shown that a new replica would work here."""
+        if any(isinstance(each, OtherLibrary) for each in causes(group.failed)):
+            return True
         now = trio.current_time()
         if now >= self._counted_at + LOOK_S:  # thousands may have stopped at once
             groups = [each for each in self._host.groups.values() if each.id != DIRECTORY]

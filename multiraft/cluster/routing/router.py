@@ -174,7 +174,7 @@ class Router(Routes):
         return _DEFAULTS.changed(restored) if restored else _DEFAULTS
 
     def label_for_backup(self) -> Label:
-        return attrs.evolve(self.host.upper.label, settings=self.settings.saved(), restored=None)
+        return attrs.evolve(self.host.upper.label, settings=self.settings.saved())
 
     async def locate(self, key: bytes) -> None:
         """Make sure that `ranges` knows some group for the key."""

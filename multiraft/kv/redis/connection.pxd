@@ -9,7 +9,7 @@ cdef class Connection:
     cdef public Session session
     cdef public bint more, queued
     cdef public list held
-    cdef public double taken_at
+    cdef public double taken_at, seen_at
     cdef public object sock, number, _tls, request_bytes, _pieces, _sent, unsent, progress, ended
     cdef public object events, running_bytes
 

@@ -59,6 +59,7 @@ class Connection:
         "queued",
         "request_bytes",
         "running_bytes",
+        "seen_at",
         "session",
         "sock",
         "taken_at",
@@ -86,6 +87,8 @@ class Connection:
         """When it last took something of `unsent`; the server's count of seconds."""
         self.ended = 0
         """When it had nothing more to send, by the server's count of seconds; 0: it may send more."""
+        self.seen_at = 0.0
+        """When it was last known not to have ended its side, while its commands were not read."""
         self.taken_at = 0.0
         """When its commands were last looked at, by `perf_counter`."""
         self.events = 0

@@ -38,6 +38,8 @@ SUBSCRIBER_BYTES_MAX: Final = 32 << 20
 """A subscriber with more unread bytes is disconnected."""
 
 IN_FLIGHT_MAX: Final = 256
+POSTPONED_MAX: Final = 4096
+"""Replaces `IN_FLIGHT_MAX` while commands collect for one batch across ranges."""
 VALUE_WRITES_IN_FLIGHT_MAX: Final = 16
 """For writes that return a stored value, such as GETDEL."""
 WINDOW_BYTES: Final = 1 << 20

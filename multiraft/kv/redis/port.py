@@ -72,6 +72,14 @@ def _note_hang_up(client: Connection) -> None:
         client.session.give_up()
 
 
+def _look_for_hang_up(client: Connection) -> None:
+    """Its end is hidden behind commands that are not read. It counts only if the client was seen to wait."""
+    if not has_hung_up(client.sock):
+        client.seen_at = perf_counter()
+    elif client.seen_at > client.taken_at + ABANDONED_S:
+        client.session.give_up()
+
+
 class Port:
     """Serves clients until it is closed. Made by `open_port`."""
 
@@ -195,10 +203,8 @@ class Port:
                 ):
                     client.session.close()
                 waits = client.session.open and not (client.session.deferred and client.unsent)
-                # Its end may be hidden behind commands that are not read, because it waits.
-                is_unread = not (client.events & system.READABLE or client.ended)
-                if is_unread and client.session.is_stuck(self.server.tick - 1) and has_hung_up(client.sock):
-                    client.session.give_up()
+                if waits and not (client.events & system.READABLE or client.ended):
+                    _look_for_hang_up(client)
                 if waits:
                     client.session.expire(self.server.tick - REPLY_S)
                 if waits and client.ended and max(client.ended, client.progress) < self.server.tick - ENDED_S:

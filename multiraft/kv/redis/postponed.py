@@ -25,6 +25,8 @@ class Postponed:
         self._session = session
         self.replies: list[Planned] = []
         """In order. Each has its plan as its `request`."""
+        self.is_in_doubt = False
+        """An earlier write has an unknown outcome, so these could overtake it."""
         self.separate = 0
         """So many of the first run one by one: their batch was refused, perhaps for only one of them."""
 

@@ -139,7 +139,7 @@ def log_lost_and_state_kept(lab: Lab) -> str:
     """Only one of two folders was on a lasting volume. Right: old values are not served as the newest."""
     host = _filled(lab)
     shutil.rmtree(host.data_dir / "wal")
-    return _refused(host, "the log is missing", "state away")[:200]
+    return _refused(host, "wal is missing", "host.json away")[:200]
 
 
 @mishap()

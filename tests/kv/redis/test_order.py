@@ -89,3 +89,17 @@ def test_writes_that_wait_for_a_leader_end_with_their_client(hosts):
     keys = [each[1] for commands in pipelines for each in commands if each[0] == "INCR"]
     until(lambda: patient("GET", KEYS[0] + b"hasty") == b"1")
     assert until(lambda: isinstance(found := patient("MGET", *keys), list) and found) == [None] * len(keys)
+
+
+def test_a_client_that_ends_its_side_at_once_may_read_late(hosts):
+    client = Client(hosts[0].redis_port)
+    assert client("SET", "large", bytes(900_000)) == b"OK"
+    client.send(packed(["GET", "large"]) * 40 + packed(["SET", "done", 1]))
+    client.socket.shutdown(socket.SHUT_WR)
+    time.sleep(3)
+    assert [len(client.receive()) for _ in range(41)] == [900_000] * 40 + [2]
+
+
+def test_a_long_pipeline_across_ranges_counts_each_command_once(hosts):
+    replies = Client(hosts[0].redis_port).many([["INCR", key + b"long"] for key in KEYS] * 2500)
+    assert replies == [number for number in range(1, 2501) for _ in KEYS]
