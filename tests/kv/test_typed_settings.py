@@ -59,6 +59,11 @@ def test_white_space_around_a_password_does_not_count(file, tmp_path):
         assert load_serve_config(file, environ).redis.password == "open sesame"
 
 
+def test_a_password_that_begins_with_a_quote_is_not_cut(file):
+    environ = {"MULTIRAFT_KV_REDIS": "127.0.0.1:6379", "MULTIRAFT_KV_REDIS_PASSWORD": '"open"#sesame'}
+    assert load_serve_config(file, environ).redis.password == '"open"#sesame'
+
+
 @pytest.mark.parametrize(
     ("old", "new", "status", "said"),
     [

@@ -86,7 +86,8 @@ def test_restored_ranges_stay_apart(tmp_path, monkeypatch, ranges, end, how):
             if ranges == "auto":
                 assert cluster._target.router.table.allocation.dropped
             directory.snapshot()
-    assert read_label(tmp_path / "b") == Label(MACHINES, ranges=ranges)
+    label = read_label(tmp_path / "b")
+    assert label == Label(MACHINES, ranges=ranges, restored=(label.restored[0], str(tmp_path / "saved")))
 
 
 def test_a_range_that_is_created_during_a_backup_is_saved_as_created(tmp_path, monkeypatch):
@@ -103,7 +104,7 @@ def test_a_range_that_is_created_during_a_backup_is_saved_as_created(tmp_path, m
 
 @pytest.mark.parametrize("flags", [(), ("--per-group",)])
 @pytest.mark.parametrize(("right", "wrong"), [(machines, database), (database, machines)])
-def test_a_refused_start_can_be_corrected(tmp_path, caplog, right, wrong, flags):
+def test_a_refused_start_can_be_corrected(tmp_path, right, wrong, flags):
     a, b = tmp_path / "a", tmp_path / "b"
     with right(a, application="shop") as opened:
         saved = back_up(opened, tmp_path / "saved", *flags)
@@ -116,9 +117,9 @@ def test_a_refused_start_can_be_corrected(tmp_path, caplog, right, wrong, flags)
     (tmp_path / "saved" / FILE).unlink()
     refused(wrong(b, restore=saved), "--machines")
     assert not b.exists()
-    for is_ignored in (False, True):
+    for _ in range(2):
         with right(b, application="shop", restore=saved):
-            assert ("the backup is not restored" in caplog.text) == is_ignored
+            assert read_label(b).restored[1] == saved
 
 
 def test_an_application_is_named_renamed_and_rolled_back(tmp_path):

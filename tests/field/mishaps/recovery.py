@@ -270,7 +270,7 @@ def parts_of_a_data_directory_are_missing(lab: Lab) -> str:
             shutil.rmtree(host.data_dir / name)
         host.start("--groups", 2)
         if "wal" in missing:
-            if host.child.wait() != 1 or "the log was lost" not in host.child.said(3):
+            if host.child.wait() != 1 or "wal is missing" not in host.child.said(3):
                 raise Wrong(f"it does not say what is missing: {host.child.said(3)}")
         else:
             has_stopped(host, 1)
@@ -288,6 +288,7 @@ def parts_of_a_data_directory_are_missing(lab: Lab) -> str:
 
     shutil.rmtree(host.data_dir / "wal")
     (host.data_dir / "kv").rename(lab.folder / "state")
+    (host.data_dir / "host.json").unlink()
     host.start("--join")  # so that it creates no group
     host.look("status")
     for group in (1, 2):
