@@ -249,6 +249,7 @@ async def test_a_data_folder_without_its_log_is_another_host(tmp_path: Path) -> 
                 await group.propose(change(ann=1))  # so that whoever leads has heard the third
             listen = third.address
         shutil.rmtree(tmp_path / "c" / "wal")
+        (tmp_path / "c" / "host.json").unlink()  # or it does not start
         third = await open_one(stack, tmp_path, "c", listen)
         group = await third.create_group(7, members)
         await until(lambda: group.status().failed is not None)

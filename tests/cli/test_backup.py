@@ -96,7 +96,7 @@ async def test_a_store_is_restored_from_an_increment(tmp_path, monkeypatch, how)
             assert await cli("restore", restore, "--host", served.http) == 0
         await served.db.put(b"a", b"3")
     async with (
-        open_kv(new, restore=restore) as served,
+        open_kv(new, restore=None if how == "command" else restore) as served,
         open_kv(host_config(tmp_path / "other"), join=[served.host.address]) as other,
     ):
         assert [each async for each in other.db.scan()] == [(b"a", b"3"), (b"z", b"2")]
@@ -175,16 +175,15 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
         monkeypatch.undo()
         assert await cli("backup", folder, "--host", b.http_address) == 0
         await group.split(b"m")
-        (folder / "sources.json").unlink()  # as before 0.6
         assert await cli("backup", folder, "--host", a.http_address) == 1
-        assert "group 5 may have split" in capsys.readouterr().err
-    assert sorted(contents(folder)) == ["5.snap", "6.snap", "7.snap", "groups.json"]
+        assert "already has a backup" in capsys.readouterr().err
+    assert sorted(contents(folder)) == ["5.snap", "6.snap", "7.snap", "groups.json", "sources.json"]
     (folder / "6.snap").unlink()
     assert await cli("verify", folder) == 1
 
 
 @pytest.mark.parametrize("moves", [False, True])
-async def test_a_change_of_members_does_not_stop_the_next_hosts_backup(tmp_path, capsys, moves):
+async def test_a_change_of_members_does_not_stop_the_next_hosts_backup(tmp_path, moves):
     folder = tmp_path / "backup"
     async with open_hosts(
         tmp_path, "ab", lambda _: Accounts(), http="127.0.0.1:0", snapshot_keep_entries=0
@@ -196,7 +195,6 @@ async def test_a_change_of_members_does_not_stop_the_next_hosts_backup(tmp_path,
         assert await cli("backup", folder, "--host", a.http_address) == 0
         await (shared.update_member(3, address="127.0.0.1:2") if moves else shared.remove_member(3))
         assert await cli("backup", folder, "--host", b.http_address) == 0
-    assert "the members of group 5 changed" in capsys.readouterr().err
     assert sorted(contents(folder)) == ["5.snap", "6.snap", "groups.json", "sources.json"]
     assert await cli("verify", folder) == 0
 

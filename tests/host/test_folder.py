@@ -184,14 +184,16 @@ async def test_snapshots_without_their_log_are_not_thrown_away(tmp_path: Path) -
         await fill(host, 8)
         await host.remove_group(8)
     shutil.rmtree(folder / "wal")
-    with capture_logs() as logs:
-        for _ in range(2):
-            async with open_one(folder) as host:
-                with pytest.raises(GroupFailed, match=r"group 7 is not in the log.*snapshots/7/.*\.snap"):
-                    await host.create_group(7)
-                if 8 not in host.groups:  # that one was removed, and may be made anew
-                    await host.create_group(8)
-    assert [line["data_dir"] for line in logs if "is missing" in line["event"]] == [str(folder)]
+    with pytest.raises(StorageFailed, match=r"wal is missing.*move host\.json away"):
+        async with open_one(folder):
+            pass
+    (folder / "host.json").unlink()
+    for _ in range(2):
+        async with open_one(folder) as host:
+            with pytest.raises(GroupFailed, match=r"group 7 is not in the log.*snapshots/7/.*\.snap"):
+                await host.create_group(7)
+            if 8 not in host.groups:  # that one was removed, and may be made anew
+                await host.create_group(8)
     (file,) = (folder / "snapshots/7").glob("*.snap")
     async with open_one(folder) as host:
         group = await host.restore_group(7, snapshot=file)
@@ -217,6 +219,7 @@ async def test_state_without_its_log_is_refused(tmp_path: Path) -> None:
     async with open_host(config(folder), machines) as host:
         await (await host.create_group(7)).propose(b"old")
     shutil.rmtree(folder / "wal")
+    (folder / "host.json").unlink()
     async with open_host(config(folder), machines) as host:
         with pytest.raises(StateMachineFailed, match=r"group 7 is not on this host.*applied up to.*keep it"):
             await host.create_group(7)

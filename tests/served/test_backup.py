@@ -200,7 +200,7 @@ def test_a_host_with_data_takes_only_the_backup_that_it_has_come_from(tmp_path):
 def test_what_is_left_of_a_backup_is_never_replaced_by_an_empty_cluster_s(tmp_path, options):
     folder = tmp_path / "backup"
     with opened(tmp_path / "a", boundaries=[b"m"]) as cluster:
-        command("backup", folder, "--host", cluster.host.http_address)
+        command("backup", folder, *options, "--host", cluster.host.http_address)
     lost, kept = folder.glob("*.snap")
     lost.unlink()
     with opened(tmp_path / "b", ranges="explicit") as cluster:

@@ -8,9 +8,9 @@ def use_short_attempts(patch, fleet, is_disturbed=lambda: True):
     """Disturbed entries go through `Proposer.send`, where tests inject their faults."""
     real = Proposer.start
 
-    async def send(proposer, key, data, waiter):
+    async def send(proposer, key, data, waiter, count=None):
         try:
-            waiter.resolve(await proposer.send(key, PROPOSE, [key, data, None], again=False))
+            waiter.resolve(await proposer.send(key, PROPOSE, [key, data, count], again=False))
         except Exception as error:
             waiter.fail(error)
 

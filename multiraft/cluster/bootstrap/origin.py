@@ -20,10 +20,14 @@ from multiraft.engine.groups.members import Membership
 from multiraft.engine.host.saved import label_of_backup, saved_heads, why_incomplete
 from multiraft.errors import ConfigError
 from multiraft.label import Label
+from multiraft.logs import get_logger
 from multiraft.types import Role
 
 HEAD_BYTES: Final = 4096
 """The head of a snapshot file has the digest of its content."""
+
+
+log = get_logger("multiraft.cluster")
 
 
 def _id_of(backup: str) -> str:
@@ -56,6 +60,9 @@ def check_origin(label: Label, backup: str, data_dir: str, groups: Sequence[tupl
     Raises: ConfigError.
     """
     if label.restored is None and _may_be_restored(groups, backup):
+        log.warning(
+            "the backup is not restored: this host's data is taken to have come from it", backup=backup
+        )
         return restored_from(label, backup)
     if label.restored:
         id_, path = label.restored

@@ -279,6 +279,8 @@ class Port:
             raise Broken("")
         else:
             # It waits for its own commands, or for memory: what it sends meanwhile stays in its socket.
+            if client.session.open and not client.session.deferred and has_hung_up(client.sock):
+                _note_hang_up(client)
             self._watch(client, client.events & ~system.READABLE)
 
     def _pause(self, listener: socket.socket, trouble: OSError) -> None:
@@ -316,8 +318,8 @@ class Port:
                 client.held = None if session.take(words) else words
             if client.held is not None or not client.more:
                 break
-            # Plain SETs are cheap, and a break among them would cost each range another entry.
-            if session.open_sets <= sets and perf_counter() > end:
+            # Plain SETs and postponed commands are cheap, and a break would cost each range another entry.
+            if session.open_sets <= sets and not session.is_postponing() and perf_counter() > end:
                 break
         if client.count_requests():
             self._intake.shrank(client)

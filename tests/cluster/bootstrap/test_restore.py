@@ -158,7 +158,7 @@ async def test_files_of_different_times_are_no_backup(
 
 
 async def test_a_backup_says_what_it_lacks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Groups that only other hosts have; and keys of groups that were united between two hosts' turns."""
+    """Groups that only other hosts have. A further turn saves what was merged meanwhile."""
     whole, late = tmp_path / "whole", tmp_path / "late"
     async with open_cluster(config(tmp_path / "a"), lambda _: Shelves()) as one:
         await one.configure(paused=True)
@@ -179,8 +179,9 @@ async def test_a_backup_says_what_it_lacks(tmp_path: Path, capsys: pytest.Captur
                 await one.merge(b"p")
                 while 3 in one.router.table.groups:  # noqa: ASYNC110
                     await trio.sleep(0.05)
-            assert await save(one, late, "--per-group") == 1
-            assert "lacks the keys from b'p' on" in capsys.readouterr().err
+            assert await save(one, late, "--per-group") == 0
+    assert sorted(each.name for each in late.glob("*.snap")) == ["1.snap", "2.snap"]
+    assert await trio.to_thread.run_sync(main.run, ["verify", str(late)]) == 0
 
 
 async def test_a_damaged_file_is_named(tmp_path: Path, backup: Path) -> None:

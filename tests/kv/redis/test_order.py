@@ -62,6 +62,8 @@ def test_writes_that_wait_for_a_leader_end_with_their_client(hosts):
         [incr(0, b"lone")],
         [incr(0, b"piped"), incr(0, b"piped"), incr(1, b"piped"), incr(2, b"piped")],
         [["MULTI"], incr(1, b"multi"), incr(2, b"multi"), ["EXEC"]],
+        [["MULTI"], incr(1, b"held"), ["EXEC"], ["PING"]],
+        [incr(3, b"many")] * 300,
     ]
     for host in hosts[1:]:
         os.kill(host.child.pid, signal.SIGSTOP)

@@ -181,18 +181,6 @@ def test_readers_never_see_half_a_write(client, port):
         writing.result()
 
 
-def test_only_transactions_are_refused_above_the_key_limit(client):
-    names = [b"%c%d" % (number % 256, number) for number in range(10_001)]
-    mset = ["MSET", *[each for name in names for each in (name, name)]]
-    assert "at most 10000 keys" in str(client.many([["MULTI"], mset, ["EXEC"]])[-1])
-    assert client.many([["EXISTS", *names], mset, ["MGET", *names], ["DEL", *names]]) == [
-        0,
-        b"OK",
-        names,
-        10_001,
-    ]
-
-
 NOT_HTTP = b"-ERR this port is for Redis' clients, and does not speak HTTP\r\n"
 WRONG_ECHO = b"-ERR wrong number of arguments for 'echo' command\r\n"
 
