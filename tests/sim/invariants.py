@@ -57,9 +57,9 @@ class GroupHistory:
     leaders: dict[Term, MemberId] = attrs.field(factory=dict)
     entries: dict[tuple[Index, Term], tuple[bytes, Term]] = attrs.field(factory=dict)
     """Payload, and the term of the entry before: by induction that is the whole log before."""
-    committed: list[tuple[Term, Term]] = attrs.field(factory=lambda: [(0, 0), (1, 0)])
+    committed: dict[Index, tuple[Term, Term]] = attrs.field(factory=lambda: {0: (0, 0), 1: (1, 0)})
     """By index: the entry's term, and the term of whoever was first seen to know it committed.
-    Index 1 is where every group starts."""
+    A group starts at index 1, or a created range behind the dropped ones."""
     applied: dict[Index, bytes] = attrs.field(factory=dict)
     states: dict[Index, State] = attrs.field(factory=lambda: {0: State()})
     """After the proposal at that index."""
@@ -90,7 +90,7 @@ class GroupHistory:
 
     @property
     def last_committed(self) -> Index:
-        return len(self.committed) - 1
+        return next(reversed(self.committed))
 
 
 @attrs.define(eq=False)
@@ -256,7 +256,7 @@ class Invariants:
         """Figure 3.2, Leader Completeness: an entry committed in a term is in the logs of the
         leaders of all higher terms."""
         raft = group.raft
-        for index, (term, known_in) in enumerate(self.groups[group.id].committed):
+        for index, (term, known_in) in self.groups[group.id].committed.items():
             if index >= raft.first_index and known_in < raft.term:
                 found = raft.log.term_or_zero(index)
                 if found != term:
@@ -299,7 +299,7 @@ class Invariants:
             else:
                 if index != history.last_committed + 1:
                     raise Violation(f"{host.name}: group {group.id}: nobody committed before {index}")
-                history.committed.append((term, raft.term))
+                history.committed[index] = term, raft.term
                 self.hear(host)
                 self.committed_means_on_a_majority(group, seen, index, term)
 

@@ -135,7 +135,7 @@ class Splits:
             for id_, member in before.configurations[version].members.items()
             if member.role is not Role.REMOVED
         }
-        history = GroupHistory(committed=[(1, 0)] * (entry.index + 1), states={entry.index: given})
+        history = GroupHistory(committed={entry.index: (1, 0)}, states={entry.index: given})
         history.configurations[0] = Configuration(members)
         invariants.groups[new] = history
         for id_ in members:

@@ -330,7 +330,9 @@ class TenantBackups:
         if not node.router.table.allocation.explicit:
             raise Violation("the restored cluster does not have explicit ranges")
         found = {
-            key: items async for part in node.scan(b"", None, None) for key, items in part.answer.items()
+            key: items
+            async for part in node.scan(b"", None, lambda *_: None)
+            for key, items in part.answer.items()
         }
         async with trio.open_nursery() as nursery:
             for key, items in found.items():

@@ -159,9 +159,11 @@ class TenantClients(Clients):
         """Each key is in one part, unless it had no range."""
         start, end = self._random.choice(((b"", None), (key, None), (b"", key), (key, b"d")))
         since, at, left = self._model.begin(), start, [each for each in KEYS if start <= each < (end or b"z")]
-        request = self._random.choice((None, lambda *bounds: bounds))
+        request = self._random.choice((lambda *_: None, lambda *bounds: bounds))
         async for part in node.scan(start, end, request):
-            if request and not all(part.start <= each < (part.end or b"z") for each in part.answer):
+            if request(start, end) and not all(
+                part.start <= each < (part.end or b"z") for each in part.answer
+            ):
                 raise Violation(f"{part} answers a request for other bounds")
             if at is None or part.start < at or (part.end or b"z") > (end or b"z"):
                 raise Violation(f"a scan from {start} to {end} goes from {at} to {part}")

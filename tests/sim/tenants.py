@@ -115,11 +115,12 @@ class TenantFleet(Fleet):
                 self.world.log("sim", f"group {group} is created with {row.key_range}")
                 self.model.created(group, row.key_range)
                 super().begun(group, Membership({each.id: each for each in row.members}))
+                self.invariants.groups[group].committed[table.allocation.starts.get(group) or 1] = 1, 0
                 places = {host.address: host for host in self.hosts}
                 self.invariants.groups[group].places |= {
                     each.id: places[each.address] for each in row.members
                 }
-            case ["drop", group, start, end] if gone:
+            case ["drop", group, start, end, *_] if gone:
                 if group in table.allocation.unsealed:
                     self.unsealed.update(
                         (key, self.model.life(key)) for key in KEYS if key in KeyRange(start, end)

@@ -25,6 +25,8 @@ class Postponed:
         self._session = session
         self.replies: list[Planned] = []
         """In order. Each has its plan as its `request`."""
+        self.sets = 0
+        """How many are plain SETs, whose replies need no room, until the first of all starts."""
         self.is_in_doubt = False
         """An earlier write has an unknown outcome, so these could overtake it."""
         self.separate = 0
