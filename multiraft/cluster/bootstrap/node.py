@@ -181,7 +181,7 @@ class Node:
 
     async def _check_origin(self, backup: str) -> None:
         host = self._host
-        groups = [(each.generation, each.membership) for each in host.groups.values() if each.id != DIRECTORY]
+        groups = [each for each in host.groups.values() if each.id != DIRECTORY]
         check = partial(check_origin, host.upper.label, backup, host.config.data_dir, groups)
         restored = (await run_in_thread(check)).restored
         host.upper.attach_label(attrs.evolve(host.upper.label, restored=restored))

@@ -16,7 +16,7 @@ from typing import Final
 import attrs
 
 from multiraft.backup import groups_in, read_manifest
-from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.group import Group
 from multiraft.engine.host.saved import label_of_backup, saved_heads, why_incomplete
 from multiraft.errors import ConfigError
 from multiraft.label import Label
@@ -51,11 +51,11 @@ def restored_from(label: Label, backup: str) -> Label:
     return attrs.evolve(label, restored=(id_, os.path.abspath(backup)))
 
 
-def check_origin(label: Label, backup: str, data_dir: str, groups: Sequence[tuple[int, Membership]]) -> Label:
+def check_origin(label: Label, backup: str, data_dir: str, groups: Sequence[Group]) -> Label:
     """For a host that has data. Returns its label.
 
     Args:
-        groups: The generation and the members of each range on this host.
+        groups: The ranges on this host.
 
     Raises: ConfigError.
     """
@@ -76,14 +76,15 @@ def check_origin(label: Label, backup: str, data_dir: str, groups: Sequence[tupl
     )
 
 
-def _may_be_restored(groups: Sequence[tuple[int, Membership]], backup: str) -> bool:
+def _may_be_restored(groups: Sequence[Group], backup: str) -> bool:
     """Labels of 0.7 name no backup. A restore removes the members of each group, and begins a generation."""
     with suppress(ConfigError, OSError):
-        if dict(groups).keys() & dict(saved_heads(groups_in(backup)).values()).keys():
+        saved = {generation for generation, _ in saved_heads(groups_in(backup)).values()}
+        if any(each.generation in saved for each in groups):
             return False
     return not groups or any(
         group.spent or any(each.role is Role.REMOVED for each in group.members.values())
-        for _, group in groups
+        for group in (each.membership for each in groups)
     )
 
 
