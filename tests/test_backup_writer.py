@@ -32,8 +32,7 @@ def test_ranges_are_moved_in_after_their_cluster_label_and_index_are_durable(tmp
         order = [UNFINISHED, FILE, INDEX, "1.snap"]
         assert synced == [{*order[:count]} for count in (1, 2, 3, 4)]
         assert read_index(tmp_path) == index
-        assert writer.is_of_another(b"two")
-        assert not writer.is_of_another(b"one")
+        assert writer.unfinished_by() == b"one"
         writer.finish_ranges()
     assert names_in(tmp_path) == {FILE, INDEX, "1.snap"}
 
