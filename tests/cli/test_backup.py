@@ -102,6 +102,19 @@ async def test_a_store_is_restored_from_an_increment(tmp_path, monkeypatch, how)
         assert [each async for each in other.db.scan()] == [(b"a", b"3"), (b"z", b"2")]
 
 
+async def test_a_restored_store_restarts_after_its_own_backup_has_taken_the_path(tmp_path):
+    folder, new = tmp_path / "backup", host_config(tmp_path / "new")
+    async with open_kv(host_config(tmp_path / "old")) as old:
+        await old.db.put(b"a", b"1")
+        assert await cli("backup", folder, "--host", old.http) == 0
+    async with open_kv(new, restore=str(folder)) as served:
+        await served.db.put(b"a", b"2")
+        folder.rename(tmp_path / "first")
+        assert await cli("backup", folder, "--host", served.http) == 0
+    async with open_kv(new, restore=str(folder)) as served:
+        assert await served.db.get(b"a") == b"2"
+
+
 @pytest.mark.parametrize("options", [(), ("--per-group",)])
 async def test_every_bad_file_is_named(tmp_path, capsys, options):
     folder = tmp_path / "backup"

@@ -62,10 +62,7 @@ class LibraryGuard:
             import sqlite3
 
             found = writer_of(str(max(files, key=os.path.getmtime)))
-            if found not in (
-                None,
-                sqlite3.sqlite_version,
-            ):
+            if found not in (None, sqlite3.sqlite_version):
                 raise self._refuse(f"SQLite {found}", self._library or f"SQLite {sqlite3.sqlite_version}")
 
     def wrap(self, machine: StateMachine) -> StateMachine:

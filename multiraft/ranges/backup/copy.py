@@ -105,10 +105,10 @@ class _Copy:
         return attrs.evolve(self._manifest, ranges=sorted(self._done, key=lambda each: each.start))
 
     async def _save_label(self) -> None:
-        """Without a name or settings it would say no more than the manifest."""
+        """Without a name, settings or an origin it would say no more than the manifest."""
         answer = await self._repeat("the host", partial(self._request, cbor2.dumps([LABEL, self._id])))
         label = Label.decode(decode(answer), "the host's label")
-        if label.application or label.settings:
+        if label.application or label.settings or label.restored:
             await run_in_thread(write_label, self._folder, label)
 
     async def _copy_all(self, pins: Sequence[Any]) -> None:
