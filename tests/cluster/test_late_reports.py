@@ -376,7 +376,8 @@ async def test_a_range_that_has_stopped_everywhere_is_dropped_without_its_listed
     await until(lambda: right in listed(a))
     with pytest.raises(MultiraftError):
         await a.node.propose(b"b", b"no colon")
-    await until(lambda: all(each.node.host.group(parent).failed for each in hosts))
+    # The last replica may never hear of the commit.
+    await until(lambda: sum(bool(each.node.host.group(parent).failed) for each in hosts) >= 2)
     await a.node.drop_range(b"a")
     assert listed(a) == [right]
     assert await a.node.propose(b"u", b"u:2") == 2
@@ -394,7 +395,7 @@ async def test_a_part_condemns_nothing_in_the_keys_of_another_forced_drop(fleet,
 
     a, _, _, d, e = await start(fleet, 5)
     ids = iter(range(1000, 2000))  # the first range has the lowest
-    chance = SimpleNamespace(randrange=lambda *_: next(ids))
+    chance = SimpleNamespace(randint=lambda *_: next(ids))
     monkeypatch.setattr(provisioning, "random", SimpleNamespace(SystemRandom=lambda: chance))
     await create(b"a", b"k", d)
     await create(b"k", b"z", *([e] if is_older else [d, e]))
