@@ -187,6 +187,8 @@ class TenantBackups:
         patch.setattr(admin, "_body", body)
         patch.setattr(exports, "open", _open_copy, raising=False)
         patch.setattr(exports, "os", SimpleNamespace(**vars(os) | {"urandom": self._random.randbytes}))
+        patch.setattr("multiraft.cluster.client.os", SimpleNamespace(urandom=self._random.randbytes))
+        patch.setattr("multiraft.cluster.bootstrap.node.run_in_thread", in_simulated_thread)
         patch.setattr(exports, "CHUNK_BYTES", 700)
         for module in (admin, calls, create, exports):
             patch.setattr(module, "run_in_thread", in_simulated_thread)
