@@ -14,7 +14,8 @@ from multiraft.ranges.backup import items
 from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.backup.restore import stage
 from multiraft.ranges.model.functions import STANDARD
-from multiraft.ranges.model.standard import LOAD
+from multiraft.ranges.model.item import INCOMPLETE
+from multiraft.ranges.model.standard import LOAD_PART
 from multiraft.runtime import system
 from tests.ranges.hosts import lease, push
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -131,18 +132,18 @@ async def test_a_live_restore_can_be_repeated_and_overwrites_only_if_told(fleet,
         saved = items.SavedItems(Chain(tmp_path), start, end)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(items, "PART_FIELDS", part_fields)
-            return [
-                (key, arguments)
-                for key, head in saved.heads()
-                if key != skipped
-                for arguments, _ in saved.parts(key, head, overwrite=overwrite)
-            ]
+            calls, own = [], INCOMPLETE | next(loads) << 32
+            for key, head in saved.heads():
+                for at, part in enumerate(() if key == skipped else saved.parts(key, head)):
+                    marks = own if at else overwrite, 0 if part.is_last else own
+                    calls.append((key, (*marks, head.value, head.tag, head.expires, part.fields)))
+            return calls
 
     async def load(calls):
         for key, arguments in calls:
-            await db.call(STANDARD[LOAD], key, *arguments)
+            await db.call(STANDARD[LOAD_PART], key, *arguments)
 
-    db = await filled(fleet)
+    db, loads = await filled(fleet), count(1)
     await db.backup(tmp_path)
     before = await contents(db)
     for skipped in (None, b"a", b"a\0"):  # as expired items are
