@@ -72,6 +72,9 @@ class Tracer(Protocol):
 class LeaderHook(Protocol):
     """Internal: replaces proposals on the leader, in the host's thread."""
 
+    def send_back(self, payloads: list[bytes], before_ms: int, max_bytes: int) -> list[bytes]:
+        """Replace writes from before that time by entries that ask their sender to repeat them."""
+
     def wants(self, payloads: list[bytes]) -> bool: ...
 
     def evaluate(

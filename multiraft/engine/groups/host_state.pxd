@@ -14,7 +14,7 @@ cdef class HostState:
     cdef public bint closing, behind, disk_spent, reclaims_leaders, _pass_is_due
     cdef public dict groups, stalled_peers, peer_delays_s, leading, awake, merged, captures, _expected
     cdef public double delay_s, query_s, query_s_max
-    cdef public int64_t ticks
+    cdef public int64_t ticks, overdue_ms
     cdef public list _dirty
     cdef public object replies
     cdef public object config, thread, settings, clock, events, traces, write_probe, read_probe, failure

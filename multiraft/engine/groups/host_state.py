@@ -129,6 +129,8 @@ class HostState:
         keeper: Who places groups here, beside programs; None: nobody.
         replies: None: no front end serves the application's machines, and their results are not measured.
         behind: More has arrived, or more ticks are due, than the passes keep up with. Looked at once a pass.
+        overdue_ms: Just after this host was frozen, the `now_ms` before which a write is so old that its
+            client may have given up. Otherwise 0.
     """
 
     def __init__(self, config: HostConfig, environment: Environment) -> None:
@@ -145,6 +147,7 @@ class HostState:
         self.failure: MultiraftError | None = None
         self.closing = False
         self.behind = False
+        self.overdue_ms = 0
         self.disk_full: str | None = None
         self.disk_spent = False
         self.reclaims_leaders = True

@@ -22,7 +22,13 @@ def evaluated(group: Group, run: Run) -> Run:
         ProposalDropped, StorageFull: Nothing is to be appended.
     """
     hook, host = group.machine._leader_hook, group.host
-    if hook is None or group.restoring or not hook.wants(run.payloads):
+    if hook is None:
+        return run
+    if host.overdue_ms:
+        max_bytes = min(group.max_proposal_bytes, host.proposal_bytes_elsewhere)
+        payloads = hook.send_back(run.payloads, host.overdue_ms, max_bytes)
+        run = run_of(payloads, run.kind, run.first, run.term, run.origin, run.sequence)
+    if group.restoring or not hook.wants(run.payloads):
         return run
     raft = group.raft
     try:

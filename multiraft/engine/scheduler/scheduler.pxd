@@ -24,6 +24,7 @@ cdef int TURN, WINDOW
 
 @cython.final
 cdef class Scheduler(HostState):
+    cdef public double _thawed_at
     cdef public Applied _applied
     cdef public Applier _applier
     cdef public Attachments _attachments

@@ -112,6 +112,8 @@ class Scheduler(HostState):
         interval_s = config.heartbeat_ticks * config.tick_interval_s
         self._beat_timer = BeatTimer(now + interval_s, interval_s)
         """When beats are due: a tick may be late, they may not."""
+        self._thawed_at = now
+        """When the beats were last late by an election timeout."""
         self._tick_after: tuple[int, int, int] | None = None
         """A tick is due; it is counted when what had arrived till then is handled."""
         self._still = False
@@ -312,8 +314,20 @@ class Scheduler(HostState):
                 self._tick_after = self._inbox.mark()
         if self._beat_timer.due_at <= started:
             self.slowness.woken(started - self._beat_timer.due_at)
+            self._note_freeze(self._beat_timer.due_at, started)
             self._beat_timer.beaten(started)
             self._pulses.beat()
+
+    def _note_freeze(self, due_at: float, now: float) -> None:
+        """Set `overdue_ms` for an election timeout, which lets the host read what its sockets hold."""
+        timeout_s = self.config.election_ticks * self.config.tick_interval_s
+        if now > due_at + timeout_s:
+            # A host whose every pass is that late would send the same writes back for ever.
+            has_run = due_at > self._thawed_at + timeout_s
+            self.overdue_ms = self.clocks.now_ms() - int(1000 * timeout_s) if has_run else 0
+            self._thawed_at = now
+        elif now > self._thawed_at + timeout_s:
+            self.overdue_ms = 0
 
     def _count_tick(self, started: float, deadline: float) -> None:
         """All that had arrived is handled: count the tick that waited for that, if any."""

@@ -25,6 +25,7 @@ from multiraft.ranges.model.commands import (
     UnknownCommand,
     Write,
     are_built_in,
+    body_of,
     decode,
     encode,
     evaluated_body,
@@ -36,7 +37,17 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.effects import unpack
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX, WRITES_TOO_MUCH
-from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, FAILED, LATE, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.outcomes import (
+    AGAIN,
+    ALONE,
+    BLOCKED,
+    FAILED,
+    LATE,
+    SLOW,
+    TOO_LARGE,
+    WAITED,
+    Rejected,
+)
 from multiraft.ranges.model.timing import timing_in
 from multiraft.values import dumps
 
@@ -88,6 +99,22 @@ class Evaluator:
 
     def discard(self) -> None:
         self.forecast = None
+
+    def send_back(self, payloads: list[bytes], before_ms: int, max_bytes: int) -> list[bytes]:
+        """The sender repeats such a write only if its client still waits. One that left may have retried."""
+        made, waited = [*payloads], evaluated_body(body_of(()), (), [AGAIN, WAITED], (), 0)
+        for at, data in enumerate(payloads):
+            command = _decoded(data)
+            if (
+                type(command) is Write
+                and data[1] == FORMAT_EFFECTS
+                and command.spans is None  # a commit has its locks, and its coordinator decides
+                and int.from_bytes(command.id[:8]) < 1000 * before_ms
+            ):
+                command.requests = [waited] * len(command.requests)
+                if len(returned := encode(command, FORMAT_EFFECTS)) <= max_bytes:
+                    made[at] = returned
+        return made
 
     def wants(self, payloads: list[bytes]) -> bool:
         switched = self._machine.keys.switched

@@ -93,6 +93,35 @@ def test_writes_that_wait_for_a_leader_end_with_their_client(hosts):
     assert until(lambda: isinstance(found := patient("MGET", *keys), list) and found) == [None] * len(keys)
 
 
+def leads_first_range(host):
+    groups = httpx.get(f"{host.url}/admin/groups").json()["groups"]
+    return any(each["role"] == "leader" and (each["keys"] or {}).get("start") == "" for each in groups)
+
+
+def test_writes_in_the_socket_of_a_frozen_leader_end_with_their_client(hosts):
+    key, first = KEYS[0] + b"frozen", Client(hosts[0].redis_port)
+    until(lambda: first("SET", key, 0) == b"OK")
+    time.sleep(2.5)  # a freeze right after another counts as a slow host
+    own = next(host for host in hosts if not leads_first_range(host))
+    impatient, patient = [Client(own.redis_port) for _ in range(2)], Client(own.redis_port)
+    others = [host for host in hosts if host is not own]
+    for host in others:
+        os.kill(host.child.pid, signal.SIGSTOP)
+    try:
+        impatient[0].send(packed(["INCR", key]))
+        impatient[1].send(packed(["SET", key + b"set", 1]))
+        patient.send(packed(["INCR", key + b"patient"]))
+        time.sleep(3)
+        for client in impatient:
+            client.close()
+        time.sleep(0.3)
+    finally:
+        for host in others:
+            os.kill(host.child.pid, signal.SIGCONT)
+    assert patient.receive() == 1
+    assert patient("MGET", key, key + b"set") == [b"0", None]
+
+
 def test_a_client_that_ends_its_side_at_once_may_read_late(hosts):
     client = Client(hosts[0].redis_port)
     assert client("SET", "large", bytes(900_000)) == b"OK"
