@@ -8,10 +8,21 @@ and so do not appear here.
 from __future__ import annotations
 
 import errno
+import re
 from typing import TYPE_CHECKING, Final, cast
 
 if TYPE_CHECKING:
     from multiraft.types import Member
+
+NOT_SHOWN: Final = "(not shown)"
+_CREDENTIAL: Final = re.compile(
+    r"mr1\.[a-z]+\.[\w.-]+|multiraft-secret:\w+|(?<=_token=)[^\s)]+|(?<=_password=)[^\s)]+|(?<=://)\S*(?=@)"
+)
+
+
+def without_credentials(text: str) -> str:
+    """For a message that quotes its input, which may be a token where its file was wanted."""
+    return _CREDENTIAL.sub(NOT_SHOWN, text)
 
 
 class MultiraftError(Exception):
@@ -62,9 +73,9 @@ class ConfigError(MultiraftError):
     """A configuration value cannot be used. `field` names it, `reason` says why."""
 
     def __init__(self, field: str, reason: str) -> None:
-        super().__init__(f"{field}: {reason}")
         self.field = field
-        self.reason = reason
+        self.reason = without_credentials(reason)
+        super().__init__(f"{field}: {self.reason}")
 
 
 class DataDirInUse(MultiraftError):

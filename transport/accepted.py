@@ -17,6 +17,7 @@ import trio
 from multiraft.runtime.poller import Standby
 from multiraft.transport.entrance import Stream
 from multiraft.transport.http2 import Receiving
+from multiraft.transport.records import below_tls, records_of
 
 READ_BYTES: Final = 1 << 16
 BURST_BYTES: Final = 1 << 20
@@ -28,7 +29,7 @@ BACKLOG_BYTES_MAX: Final = 4 << 20
 class UnreadStream:
     """A stream from which `unread` was read already: the next reader gets that first."""
 
-    def __init__(self, stream: trio.SocketStream, unread: bytes) -> None:
+    def __init__(self, stream: Stream, unread: bytes) -> None:
         self._stream = stream
         self._unread = unread
 
@@ -54,7 +55,8 @@ class AcceptedStream:
 
     def __init__(self, stream: Stream, frame_bytes: int, window_bytes: int) -> None:
         self._stream = stream
-        self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
+        self._socket, self._tls = below_tls(stream).socket, records_of(stream)
+        self._read_from = os.read if self._tls is None else self._tls.read_from
         self._receiving = Receiving(frame_bytes, window_bytes)
         self._others = b""
         """For hypercorn."""
@@ -126,7 +128,7 @@ class AcceptedStream:
         """The next bytes of the lane. None: the lane is over, and hypercorn knows why.
 
         Args:
-            offer: Gets bytes of a cleartext lane as they come, while the task sleeps on (poller.py). Returns
+            offer: Gets bytes of the lane as they come, while the task sleeps on (poller.py). Returns
                 whether the task has something to do. Then, or when a `grant` is due, no bytes are returned.
         """
         if self._left is not None:
@@ -134,8 +136,8 @@ class AcceptedStream:
             self._left = None
         if not self._data and self._receiving.stream:
             try:
-                if self._socket is None:
-                    self._put(await self._stream.receive_some(READ_BYTES))
+                if self._tls is not None and (ahead := self._tls.read_ahead()):
+                    self._put(ahead)
                 elif self._socket.fileno() < 0:
                     self._put(b"")
                 else:
@@ -153,7 +155,7 @@ class AcceptedStream:
     def _read(self, file: int, offer: Callable[[bytes], bool]) -> bool:
         """A step: the socket can be read."""
         try:
-            data = os.read(file, self._read_bytes)
+            data = self._read_from(file, self._read_bytes)
         except BlockingIOError:
             return False
         self._read_bytes = BURST_BYTES if len(data) >= READ_BYTES else READ_BYTES

@@ -6,6 +6,7 @@ the alarm on a connection of its own. Nothing confirms an alarm, so its sender r
 
 from __future__ import annotations
 
+import ssl
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -19,6 +20,7 @@ from multiraft.transport.app import Answer, Body
 from multiraft.transport.client import NETWORK_ERRORS, NO_TLS, UNDIALABLE, Dialer
 from multiraft.transport.frames import WireError, loads
 from multiraft.transport.server import Server
+from multiraft.transport.tls import NOT_TLS, why_refused
 
 
 class Alarms:
@@ -47,22 +49,26 @@ class Alarms:
                 self._posting.discard(address)
 
     def _post(self, address: str, body: bytes) -> None:
-        context, timeout_s = self._dialer.ssl_context, self._dialer.bounds.handshake_timeout_s
         try:
-            with (
-                suppress(*NETWORK_ERRORS, *UNDIALABLE),
-                httpx.HTTPTransport(context or NO_TLS, http1=False, http2=True, trust_env=False) as transport,
-            ):
-                request = httpx.Request(
-                    "POST",
-                    f"{'http' if context is None else 'https'}://{address}{handshake.ALARM_PATH}",
-                    headers={"content-type": handshake.CONTENT_TYPE},
-                    content=body,
-                    extensions={"timeout": httpx.Timeout(timeout_s).as_dict()},
-                )
-                transport.handle_request(request).close()
+            with suppress(*NETWORK_ERRORS, *UNDIALABLE):
+                try:
+                    self._request(address, body, self._dialer.ssl_context)
+                except httpx.ConnectError as error:
+                    if self._dialer.may_fall_back and why_refused(error) == NOT_TLS:
+                        self._request(address, body, None)
         finally:
             self._posting.discard(address)
+
+    def _request(self, address: str, body: bytes, context: ssl.SSLContext | None) -> None:
+        with httpx.HTTPTransport(context or NO_TLS, http1=False, http2=True, trust_env=False) as transport:
+            request = httpx.Request(
+                "POST",
+                f"{'http' if context is None else 'https'}://{address}{handshake.ALARM_PATH}",
+                headers={"content-type": handshake.CONTENT_TYPE},
+                content=body,
+                extensions={"timeout": httpx.Timeout(self._dialer.bounds.handshake_timeout_s).as_dict()},
+            )
+            transport.handle_request(request).close()
 
     async def _receive(self, body: Body, _: str) -> Answer:
         opening = await self._server.read_opening(body, _read_alarm)

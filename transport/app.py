@@ -62,14 +62,13 @@ class Body:
         self.disconnected = True
         return None
 
-    async def read(self, max_bytes: int) -> bytes | None:
-        """All of it, or None when it is longer than `max_bytes`. Raises: Disconnected."""
-        whole = bytearray()
+    async def read_into(self, whole: bytearray, max_bytes: int) -> bool:
+        """Add the rest to `whole`. False: that has grown beyond `max_bytes`. Raises: Disconnected."""
         async for chunk in self:
             whole += chunk
             if len(whole) > max_bytes:
-                return None
-        return bytes(whole)
+                return False
+        return len(whole) <= max_bytes
 
     async def drain(self) -> None:
         """Forget the rest of a body that the handler did not want, within reason.
@@ -126,7 +125,10 @@ class App:
             await send({"type": "websocket.close"})  # status 403
             return
         body = Body(receive)
-        answer = await self._answer(scope["method"], scope["path"], body)
+        if any(name == b"origin" for name, _ in scope["headers"]):  # any page can POST to a loopback address
+            answer = Answer(403, "text/plain", b"Other hosts are served here, and no browsers.\n")
+        else:
+            answer = await self._answer(scope["method"], scope["path"], body)
         await body.drain()
         if body.disconnected:
             # hypercorn's sending task ended with the connection; an answer would wait for it for ever.

@@ -155,6 +155,7 @@ class HttpServer:
         max_connections: Beyond it the oldest that does nothing for its client makes room (visits.py). Fewer
             where the process may not open enough files.
         ssl_context: None: cleartext HTTP/2 (and HTTP/1.1).
+        on_cleartext: As for `Entrance`. Default: with `ssl_context`, cleartext is refused.
         handshake_timeout_s: For a connection's first bytes, and TLS. Default: 5 s.
         idle_timeout_s: A connection without a request is closed after this time. Default: 5 s.
         lanes: Whether handlers may read a body as a `LaneBody`. Default: no.
@@ -167,6 +168,7 @@ class HttpServer:
         *,
         max_connections: int,
         ssl_context: ssl.SSLContext | None = None,
+        on_cleartext: Callable[[], None] | None = None,
         handshake_timeout_s: float = 5.0,
         idle_timeout_s: float = 5.0,
         lanes: bool = False,
@@ -184,10 +186,10 @@ class HttpServer:
         self._listeners = listeners
         self._visits = Visits(connections_max(max_connections))
         self._lanes = lanes
-        self._entrance = Entrance(ssl_context, handshake_timeout_s)
+        self._entrance = Entrance(ssl_context, handshake_timeout_s, on_cleartext)
         self.secure = ssl_context is not None
-        self.first: Callable[[trio.SocketStream], Awaitable[UnreadStream | None]] | None = None
-        """Gets each cleartext connection first. Returns the stream that the app is to serve; None: there is
+        self.first: Callable[[Stream], Awaitable[UnreadStream | None]] | None = None
+        """Gets each connection first. Returns the stream that the app is to serve; None: there is
         nothing left to serve."""
         self._idle = trio.Event()
         self._accepting = [trio.CancelScope()]
@@ -277,7 +279,7 @@ class HttpServer:
         accepted: object = stream
         if self._lanes:
             accepted = AcceptedStream(stream, FRAME_BYTES, STREAM_WINDOW_BYTES)
-        elif self.first is not None and isinstance(stream, trio.SocketStream):
+        elif self.first is not None:
             accepted = await self.first(stream)
             if accepted is None:
                 return

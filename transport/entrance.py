@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ssl
 from collections import OrderedDict
+from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
@@ -36,10 +37,16 @@ class Entrance:
     Args:
         ssl_context: None: cleartext.
         limit_s: How long the first bytes, and the handshake, may take.
+        on_cleartext: Called for each connection in cleartext, which is then let in beside those with TLS.
     """
 
-    def __init__(self, ssl_context: ssl.SSLContext | None, limit_s: float) -> None:
-        self._ssl_context = ssl_context
+    def __init__(
+        self,
+        ssl_context: ssl.SSLContext | None,
+        limit_s: float,
+        on_cleartext: Callable[[], None] | None = None,
+    ) -> None:
+        self._ssl_context, self._on_cleartext = ssl_context, on_cleartext
         self._limit_s = limit_s
         self._waiting: set[trio.CancelScope] = set()
         self._logged: OrderedDict[tuple[str, str], float] = OrderedDict()
@@ -70,6 +77,9 @@ class Entrance:
         speaks_tls = first[0] == TLS_HANDSHAKE
         if self._ssl_context is not None and speaks_tls:
             return await self._shake_hands(stream, self._ssl_context)
+        if self._on_cleartext is not None and not speaks_tls:
+            self._on_cleartext()
+            return stream
         if self._ssl_context is None and not speaks_tls:
             return stream
         self._refuse(_peer(stream), ONLY_TLS if speaks_tls else NOT_TLS)
@@ -92,7 +102,7 @@ class Entrance:
             if cut_off or not isinstance(cause, ssl.SSLError):
                 self._refuse(address, CUT_OFF)
             else:
-                self._refuse(address, why_refused(cause) or f"the TLS handshake failed: {cause}")
+                self._refuse(address, why_refused(cause, context) or f"the TLS handshake failed: {cause}")
                 await _linger(stream)
             return None
         return secure

@@ -34,6 +34,8 @@ from multiraft.transport.wire import decode
 
 logger = get_logger(__name__)
 
+LARGE_OPENINGS_MAX = 16
+"""Snapshot offers above `MAX_HELLO_BYTES` that are read at a time."""
 STRANGERS_REMEMBERED = 256
 """Hosts of other clusters whose refusal was logged already."""
 
@@ -165,6 +167,7 @@ class Server:
         self._strangers: OrderedDict[tuple[str, str], None] = OrderedDict()
         self._starts = starts
         self._closing = False
+        self._large_openings = trio.Semaphore(LARGE_OPENINGS_MAX)
 
     # --- sessions -----------------------------------------------------------------------------
 
@@ -231,7 +234,7 @@ class Server:
         return Answer(status, handshake.CONTENT_TYPE, event)
 
     async def read_opening(
-        self, body: Body, read: Callable[[bytes], tuple[Hello, T]]
+        self, body: Body, read: Callable[[bytes], tuple[Hello, T]], *, may_be_large: bool = False
     ) -> tuple[Hello, T] | Answer:
         """The decoded request, or its refusal: it is too long, too slow, invalid, or from a stranger.
 
@@ -239,14 +242,18 @@ class Server:
         """
         if self._closing:
             return self.refuse(503, f"{self.hello.address} is closing")
+        opening, most = bytearray(), handshake.MAX_HELLO_BYTES
         try:
             with trio.move_on_after(self.bounds.handshake_timeout_s) as waiting:
-                opening = await body.read(handshake.MAX_REQUEST_BYTES)
+                fits = await body.read_into(opening, most)
+                if not fits and may_be_large:
+                    async with self._large_openings:
+                        fits = await body.read_into(opening, most := handshake.MAX_REQUEST_BYTES)
             if waiting.cancelled_caught:
                 return self.refuse(408, "the request did not arrive in time")
-            if opening is None:
-                return self.refuse(413, f"a request of more than {handshake.MAX_REQUEST_BYTES} bytes")
-            hello, wanted = read(opening)
+            if not fits:
+                return self.refuse(413, f"a request of more than {most} bytes")
+            hello, wanted = read(bytes(opening))
         except WireError as error:
             return self.refuse(400, str(error), retry=False)
         except Disconnected:

@@ -220,7 +220,7 @@ class SnapshotReceiver:
 
     async def _take_offer(self, body: Body, _: str) -> Answer:
         server = self._server
-        opening = await server.read_opening(body, handshake.read_snapshot_request)
+        opening = await server.read_opening(body, handshake.read_snapshot_request, may_be_large=True)
         if isinstance(opening, Answer):
             return opening
         hello, offer = opening

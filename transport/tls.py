@@ -21,9 +21,12 @@ from multiraft.errors import ConfigError
 from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.certificates import read_expiries
+from multiraft.transport.records import Records
 
 POLL_S: Final = 1.0
 REPEAT_S: Final = 24 * 3600
+CLIENT_PROTOCOLS: Final = ("http/1.1", "h2")
+"""On `http`. Clients that can choose get HTTP/1.1, which costs a host much less (kv/http/single.py)."""
 
 
 @attrs.frozen
@@ -35,7 +38,8 @@ class Tls:
 
     client: ssl.SSLContext
     server: ssl.SSLContext
-    config: TlsConfig
+    config: TlsConfig | None
+    """None: the certificates follow from the cluster's secret, and have no files."""
     field: str
     protocols: Sequence[str]
     versions: object
@@ -59,35 +63,10 @@ def file_versions(config: TlsConfig) -> object:
 # --- contexts ----------------------------------------------------------------------------------
 
 
-class _Handshake(ssl.SSLObject):
-    """Sends the alert before the handshake fails. When a handshake fails, trio drops what waits to be sent:
-    the alert, which is all that the other side would learn. If asked for more bytes instead, trio sends first
-    and then tries again.
-    """
-
-    outgoing: ssl.MemoryBIO
-    _failure: ssl.SSLError | None = None
-    """Never kept with a traceback, which would refer back to this object and delay freeing it."""
-
-    def do_handshake(self) -> None:
-        if self._failure is not None:
-            try:
-                raise self._failure
-            finally:
-                self._failure = None
-        try:
-            super().do_handshake()
-        except ssl.SSLWantReadError:
-            raise
-        except ssl.SSLError as error:
-            if not self.outgoing.pending:
-                raise
-            self._failure = error.with_traceback(None)
-            raise ssl.SSLWantReadError from None
-
-
 class _Context(ssl.SSLContext):
-    sslobject_class = _Handshake
+    sslobject_class = Records
+    is_derived = False
+    """Its certificates follow from the cluster's secret."""
     replacement: ssl.SSLContext | None = None
     """Reloading in place could not remove a CA, and a failure would leave the context without a key."""
 
@@ -101,8 +80,8 @@ class _Context(ssl.SSLContext):
     ) -> ssl.SSLObject:
         if self.replacement is not None:
             return self.replacement.wrap_bio(incoming, outgoing, server_side, server_hostname, session)
-        made = cast("_Handshake", super().wrap_bio(incoming, outgoing, server_side, server_hostname, session))
-        made.outgoing = outgoing
+        made = cast("Records", super().wrap_bio(incoming, outgoing, server_side, server_hostname, session))
+        made.incoming, made.outgoing = incoming, outgoing
         return made
 
 
@@ -125,16 +104,23 @@ def load_tls(config: TlsConfig, field: str = "tls", protocols: Sequence[str] = (
     client.hostname_checks_common_name = False
     server = _make_context(ssl.PROTOCOL_TLS_SERVER, config, field, protocols)
     server.verify_mode = ssl.CERT_REQUIRED
-    # A resumed session would be accepted without checking its certificate again.
-    server.num_tickets = 0
     return Tls(client, server, config, field, protocols, versions)
 
 
-def _make_context(protocol: int, config: TlsConfig, field: str, protocols: Sequence[str]) -> ssl.SSLContext:
+def new_context(protocol: int, protocols: Sequence[str], *, is_derived: bool = False) -> ssl.SSLContext:
+    """A context that has no certificates yet."""
     context = _Context(protocol)
+    context.is_derived = is_derived
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0  # a resumed session would be accepted without checking its certificate again
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION
     context.set_alpn_protocols(list(protocols))
+    return context
+
+
+def _make_context(protocol: int, config: TlsConfig, field: str, protocols: Sequence[str]) -> ssl.SSLContext:
+    context = new_context(protocol, protocols)
     context.load_verify_locations(cafile=config.ca)
     try:
         context.load_cert_chain(config.cert, config.key, password=_refuse_passphrase)
@@ -194,7 +180,8 @@ class CertificateWatch:
     """Keeps `tls` up to date with its files. The constructor blocks on the disk."""
 
     def __init__(self, tls: Tls) -> None:
-        self._tls = tls
+        assert tls.config is not None
+        self._tls, self._config = tls, tls.config
         self._expiries = [*read_expiries(tls.config, tls.field)]
         self._seen = self._loaded = tls.versions
         self._failure: str | None = None
@@ -224,7 +211,7 @@ class CertificateWatch:
 
     def _reload(self) -> bool:
         tls = self._tls
-        before, self._seen = self._seen, file_versions(tls.config)
+        before, self._seen = self._seen, file_versions(self._config)
         # Wait until two polls agree: a half-written CA bundle would load, and lock out peers.
         if self._seen != before:
             return False
@@ -232,14 +219,14 @@ class CertificateWatch:
             self._failure = None
             return False
         try:
-            fresh = load_tls(tls.config, tls.field, tls.protocols)
+            fresh = load_tls(self._config, tls.field, tls.protocols)
         except (ConfigError, OSError) as error:
             self._failure = f"cannot reload {tls.field}, so the previous certificates stay in use: {error}"
             return False
         tls.replace_with(fresh)
         self._loaded, self._expiries, self._failure = (
             fresh.versions,
-            [*read_expiries(tls.config, tls.field)],
+            [*read_expiries(self._config, tls.field)],
             None,
         )
         return True
@@ -272,8 +259,20 @@ def own_fault(tls: Tls, host: str) -> str | None:
 
 # --- in plain words --------------------------------------------------------------------------------
 
-NOT_TLS: Final = "it does not speak TLS, and this host requires it; set tls on both, or on neither"
-ONLY_TLS: Final = "it speaks TLS, and this host does not; set tls on both, or on neither"
+NOT_TLS: Final = (
+    "it does not speak TLS, and this host requires it; "
+    "give both the same secret_file or tls, and set insecure here until all hosts have it"
+)
+ONLY_TLS: Final = (
+    "it speaks TLS, and this host does not; "
+    "give both the same secret_file or tls, and set insecure there until all hosts have it"
+)
+OTHER_SECRET: Final = (
+    "it has another cluster's secret, or certificates of its own; give both the same secret_file"
+)
+MISTRUSTED: Final = (
+    "it refuses this host's certificate: it has another cluster's secret, or lacks `multiraft secret ca`"
+)
 
 _FOREIGN: Final = "no authority in tls.ca has issued it"
 _VERDICTS: Final = {
@@ -315,7 +314,7 @@ _REASONS: Final = {
 CUT_OFF: Final = "it closed the connection in the middle of the TLS handshake"
 
 
-def why_refused(error: BaseException) -> str | None:
+def why_refused(error: BaseException, context: ssl.SSLContext | None = None) -> str | None:
     """What made a handshake fail that only a person can mend; `it` is the other side.
 
     None: something else, as a connection that broke.
@@ -323,14 +322,15 @@ def why_refused(error: BaseException) -> str | None:
     found = _ssl_error(error)
     if found is None:
         return None
+    is_derived = isinstance(context, _Context) and context.is_derived
     if isinstance(found, ssl.SSLCertVerificationError):
-        return f"its certificate is refused here: {_verdict(found)}"
+        return OTHER_SECRET if is_derived else f"its certificate is refused here: {_verdict(found)}"
     reason = found.reason or ""
     alert = reason.partition("_ALERT_")[2]
     if alert == "PROTOCOL_VERSION":
         return _NO_VERSION
     if alert in _ALERTS:
-        return f"it refuses this host's certificate: {_ALERTS[alert]}"
+        return MISTRUSTED if is_derived else f"it refuses this host's certificate: {_ALERTS[alert]}"
     return _REASONS.get(reason)
 
 

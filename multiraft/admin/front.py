@@ -1,6 +1,6 @@
 """Answers probes on a host's `http` address, from before the host is open until it is closed.
 
-Orchestrators and Prometheus ask three things, without credentials. The answers hold nothing secret:
+Orchestrators and Prometheus ask three things. Only the last needs a token, and only with a secret:
 
     GET /health    200 as long as the process serves, while it starts as well
     GET /ready     200, or 503 and why the host should get no requests now. With a full disk it is ready, as
@@ -19,8 +19,12 @@ from typing import Any, Final, Protocol
 
 import trio
 
+from multiraft.admin.failures import Failure
+from multiraft.admin.tokens import NEEDS_TLS, NO_TOKENS, Tokens
 from multiraft.admin.upgrade import refuse_handshake
 from multiraft.admin.web import HttpApp
+from multiraft.exposure import is_loopback
+from multiraft.transport.app import Body
 
 Reasons = Callable[[], Awaitable[tuple[str, ...]]]
 """Why the host is not ready; nothing: it is."""
@@ -46,9 +50,15 @@ class Machine(Protocol):
 
 
 class Front:
-    """An ASGI app that answers probes, and has another one answer the rest."""
+    """An ASGI app that answers probes, and has another one answer the rest.
 
-    def __init__(self) -> None:
+    Args:
+        tokens: Those of the secret.
+        configured: Other tokens, which are good for `/metrics` too.
+    """
+
+    def __init__(self, tokens: Tokens = NO_TOKENS, configured: Sequence[str | None] = ()) -> None:
+        self._tokens, self._configured = tokens, configured
         self._app: HttpApp | None = None
         self._reasons: Reasons = self._starting
         self._waits = ""
@@ -103,6 +113,9 @@ class Front:
                     told["notes"] = notes
             await _answer(send, 503 if reasons else 200, told, body=scope["method"] == "GET")
             return
+        if (failure := self._refusal(scope)) is not None:
+            await _refuse(scope, receive, send, failure)
+            return
         if _is_event_source(scope):
             send = _reconnecting(send)
         with trio.move_on_after(WAIT_S if scope["type"] == "http" else math.inf) as waiting:
@@ -113,13 +126,42 @@ class Front:
             return
         if scope["type"] == "http" and scope["path"] == "/metrics" and scope["method"] == "GET":
             assert self._metrics is not None
-            accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
             machine = self._machine_at(scope)
-            data, kind = await (machine.metrics if machine else self._metrics)(accept.decode("latin-1"))
+            data, kind = await (machine.metrics if machine else self._metrics)(_header(scope, b"accept"))
             await _send(send, 200, data, kind.encode())
             return
         assert self._app is not None
         await self._app(scope, receive, send)
+
+    def _refusal(self, scope: Any) -> Failure | None:
+        """The app's routes check their own tokens."""
+        tokens = self._tokens
+        if tokens.roles and scope["scheme"] in ("http", "ws"):
+            sent = _header(scope, b"authorization") + _header(scope, b"x-data-token")
+            if tokens.are_in(sent) and not (scope["client"] and is_loopback(scope["client"][0])):
+                return Failure(403, "Forbidden", NEEDS_TLS)
+        if scope["path"] != "/metrics":
+            return None
+        failure = tokens.refusal(_header(scope, b"authorization") or None, "metrics", *self._configured)
+        if failure is None or tokens.are_required:
+            return failure
+        tokens.note_stranger()
+        return None
+
+
+def _header(scope: Any, wanted: bytes) -> str:
+    return b",".join(value for name, value in scope["headers"] if name == wanted).decode("latin-1")
+
+
+async def _refuse(scope: Any, receive: Any, send: Any, failure: Failure) -> None:
+    is_admin = scope["path"].startswith(("/admin", "/page/"))  # the store spells its errors in small letters
+    told = failure.body() | {"error": failure.error if is_admin else failure.error.lower(), "applied": "no"}
+    if scope["type"] == "websocket":
+        await refuse_handshake(send, failure.status, json.dumps(told).encode())
+        return
+    await (body := Body(receive)).drain()
+    if not body.disconnected:
+        await _answer(send, failure.status, told, body=scope["method"] != "HEAD")
 
 
 def _is_probe(scope: Any) -> bool:
@@ -162,5 +204,7 @@ async def _send(send: Any, status: int, data: bytes, kind: bytes, *, body: bool 
         (b"content-length", b"%d" % len(data)),
         (b"cache-control", b"no-store"),
     ]
+    if status == 401:
+        headers.append((b"www-authenticate", b'Bearer realm="multiraft"'))
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": data if body else b"", "more_body": False})

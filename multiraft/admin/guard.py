@@ -8,20 +8,19 @@ request-header").
 
 from __future__ import annotations
 
-import hmac
-import ipaddress
 from collections.abc import Callable
 from typing import Final
 
 import attrs
 
 from multiraft.admin.failures import Failure, Refused
+from multiraft.admin.tokens import NO_TOKENS, Tokens
 from multiraft.config import HostConfig
-
-SCHEME: Final = "bearer"
+from multiraft.exposure import is_loopback
 
 OPEN_ADDRESS: Final = (
-    "the admin API needs admin_token, admin_token_file or http_tls where http is not a loopback address"
+    "where http is not a loopback address, the admin API needs secret_file (see `multiraft secret new`), "
+    "admin_token, admin_token_file or http_tls"
 )
 
 PROXY_HEADERS: Final = (
@@ -35,41 +34,32 @@ Header = Callable[[str], str | None]
 """A request's header by its name in small letters."""
 
 
-def is_loopback(host: str) -> bool:
-    """Whether `host`, an IP address with or without brackets, is one of this machine alone."""
-    try:
-        address = ipaddress.ip_address(host.strip("[]").partition("%")[0])
-    except ValueError:
-        return False
-    mapped = getattr(address, "ipv4_mapped", None)
-    return (mapped or address).is_loopback
-
-
 @attrs.frozen
 class Guard:
     """Refuses requests.
 
     Attributes:
-        token: What clients have to send. None: they need none.
+        token: The configured one, if any.
         certificates: The connection itself was let in by a certificate.
         loopback: All addresses that are served are of this machine alone.
         name: The host part of `http`, which the `Host` header may have.
+        tokens: Those of the secret.
     """
 
     token: str | None = attrs.field(repr=False)
     certificates: bool
     loopback: bool
     name: str
+    tokens: Tokens = NO_TOKENS
 
     @classmethod
-    def of(cls, config: HostConfig, token: str | None, *, loopback: bool) -> Guard:
-        name = host_of(config.http or "")
-        return cls(token, config.http_tls is not None, loopback, name)
+    def of(cls, config: HostConfig, token: str | None, tokens: Tokens, *, loopback: bool) -> Guard:
+        return cls(token, config.http_tls is not None, loopback, host_of(config.http or ""), tokens)
 
     @property
     def closed(self) -> bool:
         """Whether nobody is let in, as there is nothing to know clients by."""
-        return self.token is None and not self.certificates and not self.loopback
+        return self.token is None and not (self.certificates or self.loopback or self.tokens.roles)
 
     def check(self, header: Header, *, changes: bool) -> None:
         """Raises: Refused. `changes`: the request is one that changes something."""
@@ -83,20 +73,25 @@ class Guard:
     def _refusal(self, header: Header, *, changes: bool) -> Failure | None:
         if self.closed:
             return Failure(403, "Forbidden", OPEN_ADDRESS)
-        if self.token is not None:
-            refused = check_token(self.token, header("authorization"))
-        elif not self.certificates and not self._is_named(header("host")):
-            refused = Failure(
-                403,
-                "Forbidden",
-                f"the Host header is {header('host')!r}, which does not name this machine; "
-                "use localhost or its loopback address",
-            )
-        else:
-            refused = None if self.certificates else _check_direct(header)
+        refused = self.tokens.refusal(header("authorization"), "admin", self.token)
+        if refused is not None and self.token is None and not self.tokens.are_required:
+            if self.certificates:
+                refused = None
+            elif self.loopback and (refused := self._check_local(header)) is None:
+                self.tokens.note_stranger()
         if refused is None and changes:
             refused = check_origin(header("origin"), header("host")) or _check_type(header("content-type"))
         return refused
+
+    def _check_local(self, header: Header) -> Failure | None:
+        if self._is_named(header("host")):
+            return _check_direct(header)
+        return Failure(
+            403,
+            "Forbidden",
+            f"the Host header is {header('host')!r}, which does not name this machine; "
+            "use localhost or its loopback address",
+        )
 
     def _is_named(self, host: str | None) -> bool:
         name = host_of(host or "")
@@ -106,20 +101,8 @@ class Guard:
 def _check_direct(header: Header) -> Failure | None:
     for name in PROXY_HEADERS:
         if header(name) is not None:
-            reason = f"the request came through a proxy ({name}); that needs admin_token or admin_token_file"
+            reason = f"the request came through a proxy ({name}); that needs secret_file or admin_token"
             return Failure(403, "Forbidden", reason)
-    return None
-
-
-def check_token(token: str, authorization: str | None) -> Failure | None:
-    if authorization is None:
-        return Failure(401, "Unauthorized", "this host requires a token: send Authorization: Bearer <token>")
-    scheme, _, given = authorization.partition(" ")
-    if scheme.lower() != SCHEME:
-        return Failure(401, "Unauthorized", "the Authorization header is not of the form: Bearer <token>")
-    # The time that this takes tells nothing about the token but its length.
-    if not hmac.compare_digest(given.strip().encode("utf-8", "surrogateescape"), token.encode()):
-        return Failure(401, "Unauthorized", "the token is not this host's")
     return None
 
 

@@ -15,7 +15,7 @@ In every stage small requests always pass, and large ones leave space for those 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -110,8 +110,12 @@ class Reservation:
         self.size = self.sent = 0
 
 
+Lines = dict[object, OrderedDict[Reservation, None]]
+"""Those that wait, by connection. The first connection has the next turn."""
+
+
 class Pool:
-    """Memory that is granted in order of arrival, separately for large and for ordinary sizes.
+    """Memory that connections get in turns, separately for large and for ordinary sizes.
 
     Attributes:
         ordinary: A front end without tasks may add to it directly, and calls `wake` after subtracting.
@@ -119,7 +123,12 @@ class Pool:
 
     def __init__(self) -> None:
         self.ordinary = self.large = 0
-        self.waiting: dict[Reservation, tuple[int, trio.Event]] = {}
+        self.waiting: dict[Reservation, tuple[int, trio.CancelScope]] = {}
+        """The size that each wants, and what ends its wait."""
+        self._ordinary_lines: Lines = {}
+        self._large_lines: Lines = {}
+        self._watch = trio.Lock()
+        """Only its holder has a timer. Clients that read nothing can have 100,000 requests wait."""
         self._by_connection: Counter[object] = Counter()
         self._held: dict[Reservation, float] = {}
 
@@ -140,7 +149,7 @@ class Pool:
             return True
         is_new = reservation.size <= LARGE_BYTES
         self._remove(reservation)
-        if size > LARGE_BYTES and is_new and any(map(self._is_next_large, self.waiting)):
+        if size > LARGE_BYTES and is_new and self._large_waits():
             return False
         return self._grant(reservation, size)
 
@@ -148,50 +157,65 @@ class Pool:
         """Wait until `size` bytes are reserved or the reservation is released."""
         if self.try_reserve(reservation, size):
             return
-        granted = trio.Event()
-        self.waiting[reservation] = (size, granted)
-        try:
-            while not granted.is_set():
-                with trio.move_on_after(1):
-                    await granted.wait()
-                if not granted.is_set() and next(iter(self.waiting)) is reservation:
-                    self.wake()
-                    self.disconnect_stalled()
-        finally:
-            self.waiting.pop(reservation, None)
+        assert reservation not in self.waiting
+        with trio.CancelScope() as scope:
+            self.waiting[reservation] = (size, scope)
+            self._lines_for(size).setdefault(reservation.connection, OrderedDict())[reservation] = None
+            try:
+                async with self._watch:
+                    while True:
+                        await trio.sleep(1)
+                        self.wake()
+                        self.disconnect_stalled()
+            finally:
+                if self.waiting.get(reservation) == (size, scope):  # else it may wait anew by now
+                    self._end_wait(reservation)
 
     def release(self, reservation: Reservation) -> None:
         """Free a reservation and pass its space on to waiting requests."""
         if reservation in self.waiting:
-            self.waiting.pop(reservation)[1].set()
+            self._end_wait(reservation)
         if reservation.size:
             self._remove(reservation)
             self.wake()
 
     def wake(self) -> None:
-        large_waits = False
-        for waiter, (size, granted) in [*self.waiting.items()]:
-            if large_waits if size > LARGE_BYTES else self.ordinary >= POOL_BYTES:
-                continue
-            if self._grant(waiter, size):
-                del self.waiting[waiter]
-                granted.set()
-            else:
-                large_waits |= self._is_next_large(waiter)
+        for lines in (self._large_lines, self._ordinary_lines):
+            while (waiter := self._next_in(lines)) and self._grant(waiter, self.waiting[waiter][0]):
+                self._end_wait(waiter)
+                if line := lines.pop(waiter.connection, None):
+                    lines[waiter.connection] = line  # behind the other connections
 
     def disconnect_stalled(self) -> None:
         """Call it now and then while a request waits."""
-        now, large_waits = trio.current_time(), any(map(self._is_next_large, self.waiting))
+        now, large_waits = trio.current_time(), self._large_waits()
         for each, since in [*self._held.items()]:
             if large_waits if each.size > LARGE_BYTES else self.ordinary >= POOL_BYTES:
                 credit = each.sent + min(self._by_connection[each.connection], LARGE_BYTES)
                 if now - since > STALL_S + credit / STALL_BYTES_S:
                     each.disconnect()
 
-    def _is_next_large(self, waiter: Reservation) -> bool:
-        """Whether later large reservations queue behind it. They do not if it waits for its own client."""
-        size, _ = self.waiting[waiter]
-        return size > LARGE_BYTES and self._by_connection[waiter.connection] < CONNECTION_BYTES
+    def _lines_for(self, size: int) -> Lines:
+        return self._large_lines if size > LARGE_BYTES else self._ordinary_lines
+
+    def _next_in(self, lines: Lines) -> Reservation | None:
+        """It passes over connections that wait for their own client. The pool has room for few of those."""
+        for connection, line in lines.items():
+            if self._by_connection[connection] < CONNECTION_BYTES:
+                return next(iter(line))
+        return None
+
+    def _large_waits(self) -> bool:
+        """Whether later large reservations have to queue."""
+        return self._next_in(self._large_lines) is not None
+
+    def _end_wait(self, waiter: Reservation) -> None:
+        size, scope = self.waiting.pop(waiter)
+        lines = self._lines_for(size)
+        del lines[waiter.connection][waiter]
+        if not lines[waiter.connection]:
+            del lines[waiter.connection]
+        scope.cancel()
 
     def _grant(self, reservation: Reservation, size: int) -> bool:
         if self._by_connection[reservation.connection] >= CONNECTION_BYTES:

@@ -38,8 +38,8 @@ async def open_host(
         files: The file system interface, for fault injection in tests.
 
     Raises:
-        ConfigError: A setting or a file that it names is invalid, or `http` is not a loopback address and has
-            neither a token nor TLS.
+        ConfigError: A setting or a file that it names is invalid, or `listen` or `http` is not a loopback
+            address and nothing guards it, such as `secret_file`.
         AddressInUse: `listen` or `http` cannot be bound.
         DataDirInUse: Another host has the data directory open.
         ClusterMismatch: The data directory belongs to another cluster.

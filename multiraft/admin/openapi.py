@@ -17,7 +17,7 @@ VERSION: Final = "1"
 
 ABOUT: Final = (
     "Inspect a host with GET and change it with POST, whose arguments are one JSON object. Ids are integers "
-    "of up to 63 bits. Clients need a token (`admin_token`, `admin_token_file`), mutual TLS (`http_tls`), "
+    "of up to 63 bits. Clients need a token (`secret_file`, `admin_token`), mutual TLS (`http_tls`), "
     "or a connection from the host's own machine."
 )
 

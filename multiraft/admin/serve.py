@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
@@ -13,16 +13,18 @@ import trio
 
 from multiraft.admin import metrics
 from multiraft.admin.front import Front
-from multiraft.admin.guard import Guard, is_loopback
+from multiraft.admin.guard import Guard, host_of
+from multiraft.admin.tokens import NO_TOKENS, Tokens
 from multiraft.admin.web import HttpApp
 from multiraft.config import HostConfig, normalize_address, read_token
 from multiraft.engine.host.host import Host
+from multiraft.exposure import checked_secrets, is_loopback
 from multiraft.logs import get_logger
 from multiraft.runtime.exception_groups import ungrouped
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.listening import listen_on
-from multiraft.transport.tls import CertificateWatch, load_tls
+from multiraft.transport.tls import CLIENT_PROTOCOLS, CertificateWatch, load_tls
 
 CONNECTIONS_MAX: Final = 4096
 PROBE_CONNECTIONS_MAX: Final = 32
@@ -31,7 +33,6 @@ DRAIN_S: Final = 5.0
 SEND_AWAY_S: Final = 9.0
 """Before that, for clients whose requests cannot be repeated."""
 POLL_S: Final = 0.05
-PROTOCOLS: Final = ("h2", "http/1.1")
 
 log = get_logger("multiraft.admin")
 
@@ -45,7 +46,7 @@ class Door:
     front: Front
     server: HttpServer
     tls: ssl.SSLContext | None
-    """Of `http_tls`, for whatever else is served to people and programs."""
+    """Of `http_tls` or the secret, for whatever else is served to people and programs."""
     certificates: CertificateWatch | None
     probes: HttpServer | None
 
@@ -84,37 +85,61 @@ async def listening(
             listener.socket.close()
 
 
+def _credentials(
+    config: HostConfig, names: Sequence[str]
+) -> tuple[ssl.SSLContext | None, CertificateWatch | None, Tokens]:
+    """For the client ports. Blocks. Raises: ConfigError."""
+    secrets = checked_secrets(config)
+    if config.http_tls is not None:
+        tls = load_tls(config.http_tls, "http_tls", CLIENT_PROTOCOLS)
+        return tls.server, CertificateWatch(tls), NO_TOKENS
+    tokens = Tokens.of(secrets, insecure=config.insecure)
+    if not secrets:
+        return None, None, tokens
+    from multiraft.transport.authority import tls_for_clients  # only these hosts pay for the import
+
+    every = filter(None, (config.listen, config.advertise, config.http, config.http_advertise, *names))
+    return (
+        tls_for_clients(secrets, {host_of(each).strip("[]").removesuffix(".") for each in every}),
+        None,
+        tokens,
+    )
+
+
 @asynccontextmanager
-async def open_door(config: HostConfig, shared: str | None = None) -> AsyncIterator[Door]:
+async def open_door(
+    config: HostConfig, shared: str | None = None, *, data_token: str | None = None, names: Sequence[str] = ()
+) -> AsyncIterator[Door]:
     """Bind `config.http`, and read what lets clients in. Until `serving` only probes are answered (front.py).
 
     Args:
         shared: An address that is served as well, together with other processes.
+        data_token: `kv.http_token`.
+        names: Further names or addresses that clients dial, for the certificate that follows from a secret.
 
     Raises:
-        ConfigError: A file of `http_tls`, or `admin_token_file`, cannot be used.
+        ConfigError: A file with credentials cannot be used, or other machines could use `listen` freely.
         AddressInUse: The address cannot be bound.
     """
     assert config.http is not None
-    tls, token = None, config.admin_token
-    if config.http_tls is not None:
-        tls = await run_in_thread(partial(load_tls, config.http_tls, "http_tls", PROTOCOLS))
+    tls, certificates, tokens = await run_in_thread(_credentials, config, names)
+    token = config.admin_token
     if config.admin_token_file is not None:
         token = await run_in_thread(read_token, config.admin_token_file)
-    certificates = None if tls is None else await run_in_thread(CertificateWatch, tls)
     async with AsyncExitStack() as stack:
         stack.enter_context(ungrouped())
         listeners = await stack.enter_async_context(listening(config.http, "http"))
         if shared is not None:
             listeners.extend(await listen_on(normalize_address(shared, "http"), "http", shared=True))
         loopback = all(is_loopback(each.socket.getsockname()[0]) for each in listeners)
-        front = Front()
+        front = Front(tokens, (token, data_token))
         server = HttpServer(
             front,
             listeners,
             max_connections=CONNECTIONS_MAX,
             idle_timeout_s=config.http_idle_timeout_s,
-            ssl_context=None if tls is None else tls.server,
+            ssl_context=tls,
+            on_cleartext=(lambda: None) if tokens.roles else None,  # each request's token decides
         )
         async with trio.open_nursery() as nursery:
             probes = None
@@ -127,10 +152,10 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
             nursery.start_soon(server.serve)
             yield Door(
                 listeners,
-                Guard.of(config, token, loopback=loopback),
+                Guard.of(config, token, tokens, loopback=loopback),
                 front,
                 server,
-                None if tls is None else tls.server,
+                tls,
                 certificates,
                 probes,
             )
@@ -157,6 +182,7 @@ async def serving(
         return () if host.disk_full is None else (host.disk_full,)
 
     host.upper.attach_http(door.address, door.certificates, warnings, not_ready)
+    host.upper.http_strangers = door.guard.tokens.strangers
     log.info("http open", address=door.address, tls=door.server.secure, admin=not door.guard.closed)
     for warning in warnings:
         log.warning("insecure configuration", reason=warning)

@@ -18,6 +18,7 @@ import click
 
 from multiraft.config import TlsConfig, normalize_address, read_token
 from multiraft.errors import ConfigError, MultiraftError
+from multiraft.secret import pinned_context, why_mistrusted, without_authority
 
 TIMEOUT_S: Final = 10.0
 """Timeout of questions."""
@@ -91,7 +92,7 @@ class NoCluster(HostRefused):
     """The host is in no cluster that hosts join: its groups are placed by hand."""
 
 
-def asks_host(command: F, token: str = "the admin token") -> F:
+def asks_host(command: F, token: str = "a token of the role admin, or admin_token") -> F:
     """Give a command the options that say which host to ask and how, as one parameter `api`."""
 
     @wraps(command)
@@ -121,6 +122,7 @@ def asks_host(command: F, token: str = "the admin token") -> F:
                 "--token-file",
                 envvar="MULTIRAFT_TOKEN_FILE",
                 metavar="FILE",
+                show_envvar=True,
                 help=f"File that contains {token}.",
             ),
             click.option("--cert", metavar="FILE", help="Client certificate for mutual TLS (PEM)."),
@@ -149,13 +151,17 @@ def open_api(
     place = normalize_address(address, "host")
     at = partial(open_api, token_file=token_file, cert=cert, key=key, ca=ca)
     token = None if token_file is None else read_token(token_file, "--token-file")
-    headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+    headers = {} if token is None else {"Authorization": f"Bearer {without_authority(token)}"}
+    if (pinned := pinned_context(token, "--token-file", has_tls=bool(cert or key or ca))) is not None:
+        return Api(place, headers, pinned, at, token)
     if cert and key and ca:
         certificates = TlsConfig(cert=cert, key=key, ca=ca)
         return Api(place, headers, _context(certificates), at, token, certificates)
     if address.startswith("https://") or cert or key or ca:
         missing = "--cert" if not cert else "--key" if not key else "--ca"
-        raise ConfigError(missing, "is required: HTTPS needs --cert, --key and --ca")
+        raise ConfigError(
+            missing, "is required: HTTPS needs --cert, --key and --ca, or a token of the cluster's secret"
+        )
     return Api(place, headers, None, at, token)
 
 
@@ -228,7 +234,7 @@ class Api:
 
     place: str
     """`host:port`."""
-    _headers: dict[str, str]
+    _headers: dict[str, str] = attrs.field(repr=False)
     tls: ssl.SSLContext | None
     at: Callable[[str], Api]
     """Another host, by its http address, with the same credentials."""
@@ -376,7 +382,7 @@ class Api:
         return self._stranger(answer)
 
     def _broken(self, error: Exception) -> MultiraftError:
-        refusal = _tls_refusal(error)
+        refusal = why_mistrusted(error, self.tls) or _tls_refusal(error)
         if refusal is not None:
             return HostUnreachable(f"{self.place}: {refusal}")
         if isinstance(error.__cause__, TimeoutError):

@@ -17,14 +17,16 @@ from typing import Final
 import attrs
 import click
 
-from multiraft.admin.guard import OPEN_ADDRESS, host_of, is_loopback
+from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.cli.admin import json_option
 from multiraft.cli.exits import CommandGroup
 from multiraft.cli.output import print_facts, print_json
-from multiraft.config import HostConfig, TlsConfig, normalize_address, read_token
+from multiraft.config import HostConfig, TlsConfig, masked, normalize_address, read_token
 from multiraft.errors import ConfigError
+from multiraft.exposure import is_local, require_closed_ports
 from multiraft.kv.config import KvTable, ServeConfig, load_serve_config, misspelled, read_tables
 from multiraft.kv.http.access import access_warnings
+from multiraft.secret import read_secrets
 from multiraft.transport.tls import CertificateWatch, load_tls, own_fault
 
 WIDTH: Final = 100
@@ -32,9 +34,9 @@ EXAMPLES: Final = {
     "data_dir": "/var/lib/multiraft",
     "listen": "10.0.0.1:7001",
     "http": "127.0.0.1:8001",
+    "secret_file": "/etc/multiraft/secret",
 }
 """Example values of fields that a host of the store needs and nobody can guess."""
-SECRETS: Final = {"admin_token", "http_token", "redis_password"}
 
 file_argument = click.argument("path", metavar="FILE", type=click.Path(dir_okay=False))
 
@@ -74,6 +76,7 @@ def check(path: str) -> None:
     found = load_serve_config(path, os.environ)
     if found.host.http is None:
         raise ConfigError("http", "is required: the host is served there")
+    require_closed_ports(found.host, found.access.token)
     notes = [*misspelled(os.environ), *_notes(found)]
     warnings = [*_warnings(found)]
     print(f"{path} {'has no mistake in it' if notes or warnings else 'is fine'}")
@@ -84,11 +87,12 @@ def check(path: str) -> None:
 
 
 def _warnings(found: ServeConfig) -> Iterator[str]:
-    name = host_of(found.host.http or "")
-    loopback = name == "localhost" or is_loopback(name)
-    yield from access_warnings(found.host, found.access, found.redis, loopback=loopback)
     host = found.host
-    if host.http and not (loopback or host.admin_token or host.admin_token_file or host.http_tls):
+    if host.insecure:
+        yield "`insecure` lets in whoever reaches this host; remove it once everybody has credentials"
+    yield from access_warnings(host, found.access, found.redis)
+    has_guard = host.secret_file or host.admin_token or host.admin_token_file or host.http_tls
+    if host.http and not (has_guard or is_local(host.http)):
         yield f"{OPEN_ADDRESS}, so this host would refuse `multiraft status`, `backup` and the web UI"
     for field, files in (("tls", found.host.tls), ("http_tls", found.host.http_tls)):
         if files is not None:
@@ -142,9 +146,7 @@ def show(path: str, as_json: bool) -> None:
     host = load_serve_config(path, os.environ).host
     values = {field.name: _plain(getattr(host, field.name)) for field in attrs.fields(HostConfig)}
     _, table = read_tables(path, os.environ)
-    kv = attrs.asdict(table)
-    for shown in (values, kv):
-        shown.update({name: "(not shown)" for name in SECRETS if shown.get(name) is not None})
+    values, kv = masked(values), masked(attrs.asdict(table))
     if as_json:
         print_json({**values, "kv": kv})
     else:
@@ -153,6 +155,8 @@ def show(path: str, as_json: bool) -> None:
 
 def _lacking(host: HostConfig) -> Iterator[str]:
     """What is wrong with the files and the folder that are named."""
+    if host.secret_file is not None:
+        yield from _refused(read_secrets, host.secret_file)
     if host.admin_token_file is not None:
         yield from _refused(read_token, host.admin_token_file)
     for field, files in (("tls", host.tls), ("http_tls", host.http_tls)):

@@ -85,10 +85,10 @@ def database(api: Api, timeout_s: float) -> Iterator[sync.Database]:
         with sync.connect([api.place], token=api.token, tls=api.certificates, timeout_s=timeout_s) as db:
             yield db
     except AccessDenied as error:
-        raise HostRefused(f"{error}; give kv.http_token with --token-file") from None
+        raise HostRefused(f"{error}; give the token with --token-file") from None
 
 
-asks_database = partial(asks_host, token="kv.http_token")
+asks_database = partial(asks_host, token="a token of the role data, or kv.http_token")
 prefix_option = click.option("--prefix", metavar="PREFIX", help="All keys that start with this.")
 fields_option = partial(
     click.option,

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 
 from multiraft.cli.exits import DONE, FAILED, WRONG_USAGE, CommandGroup, Interrupted
-from multiraft.errors import ConfigError, MultiraftError
+from multiraft.errors import ConfigError, MultiraftError, without_credentials
 from multiraft.logs import tell
 
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ SECTIONS = {
     "Run": {
         "serve": ("multiraft.cli.serve:command", "Run a host of the store, or of your own state machines."),
         "config": ("multiraft.cli.config:command", "Create and check configuration files."),
+        "secret": ("multiraft.cli.secret:command", "Create the cluster's secret, and tokens for clients."),
         "demo": ("multiraft.cli.demo.demo:command", "Run a local cluster through failures."),
         "bench": ("multiraft.cli.lab.bench:command", "Measure throughput, latency, CPU and memory."),
         "completion": (
@@ -194,7 +195,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
 
 def _tell(message: str, status: int) -> int:
-    tell(f"multiraft: error: {' '.join(message.split())}")
+    tell(f"multiraft: error: {' '.join(without_credentials(message).split())}")
     return status
 
 

@@ -16,6 +16,7 @@ import trio
 from multiraft.cli.exits import DONE, REMOVED
 from multiraft.cli.settings import settings_option
 from multiraft.config import HostConfig, config_from, dialable, normalize_address, placed
+from multiraft.exposure import checked_secrets, require_closed_ports
 from multiraft.kv.config import (
     DEFAULT_GROUPS,
     HOSTS_MAX,
@@ -133,6 +134,16 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 @click.option("--machine", help="Name of the computer, shared by all its hosts.  [default: detected]")
 @click.option("--capacity", type=float, help="Relative share of replicas for this host.  [default: 1]")
 @click.option("--cluster-id", help="Cluster name. Hosts with a different name are refused.")
+@click.option(
+    "--secret-file",
+    metavar="FILE",
+    help="The cluster's secret, from `multiraft secret new`. Needed unless all addresses are loopback ones.",
+)
+@click.option(
+    "--insecure",
+    is_flag=True,
+    help="Let in hosts and clients without credentials, while a running cluster gets its secret.",
+)
 @settings_option
 @click.option(
     "--log-level", type=click.Choice(LEVELS), default="info", show_default=True, help="Minimum log level."
@@ -156,11 +167,17 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
 
     \b
       multiraft serve --listen 127.0.0.1:7001 --http 127.0.0.1:8001 --data-dir data
-      multiraft serve --join 10.0.0.1:7001 --listen 10.0.0.4:7001 --http 10.0.0.4:8001 --data-dir data
+      multiraft serve --join 10.0.0.1:7001 --listen 10.0.0.4:7001 --http 10.0.0.4:8001 --data-dir data \\
+        --secret-file /etc/multiraft/secret
       multiraft serve --config host.toml
       multiraft serve --config host.toml --machines shop:Shop --groups 0
     """
+    # As settings they reach the children of --hosts too.
+    given = {name: options.pop(name) for name in ("secret_file", "insecure")}
+    options["settings"] |= {name: value for name, value in given.items() if value not in (None, False)}
     wanted = _wanted(path, options)
+    require_closed_ports(wanted.host, wanted.access.token)  # with --hosts, children would be restarted
+    checked_secrets(wanted.host)
     log_to_stderr(log_level, json=log_format == "json")
     for fault in misspelled(os.environ):
         get_logger("multiraft.kv").warning(fault)

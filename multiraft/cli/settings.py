@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import click
@@ -32,7 +33,8 @@ def _read(_: click.Context, __: click.Parameter, pairs: tuple[str, ...]) -> dict
     for pair in pairs:
         name, separator, value = pair.partition("=")
         if not separator:
-            raise click.BadParameter(f"{pair!r} is not FIELD=VALUE")
+            shown = re.split(r"[\s:]", pair.strip())[0]  # the rest may be a token
+            raise click.BadParameter(f"{shown!r} is not FIELD=VALUE")
         settings[name.strip()] = setting_value(name.strip(), typed_setting(HostConfig, name.strip(), value))
     return settings
 

@@ -27,6 +27,7 @@ from multiraft.engine.host.open import open_host
 from multiraft.errors import (
     ConfigError,
 )
+from multiraft.exposure import checked_secrets
 from multiraft.label import MACHINES, Label
 from multiraft.runtime.threads import require_trio, run_in_thread
 
@@ -121,13 +122,16 @@ async def open_node(
 
 
 async def checked_label(config: ClusterConfig | PeersConfig, layer: str) -> Label:
-    """Raises: ConfigError if the data directory or the backup is another application's."""
+    """Raises: ConfigError if the data or the backup is another application's, or `listen` is open."""
     if not isinstance(config.host, HostConfig):
         raise ConfigError("config", f"{config.host!r} is not a HostConfig")
     own = Label(layer, config.application if isinstance(config, ClusterConfig) else ())
-    return await run_in_thread(
-        check_start, own, config.host.data_dir, None if config.join else config.restore
-    )
+
+    def check() -> Label:
+        checked_secrets(config.host)  # here too, as a layer may write before the engine opens
+        return check_start(own, config.host.data_dir, None if config.join else config.restore)
+
+    return await run_in_thread(check)
 
 
 @asynccontextmanager

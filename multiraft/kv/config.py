@@ -5,6 +5,7 @@ In TOML the host's fields stand at the top and these in a table of their own:
     data_dir = "data/a"
     listen = "10.0.0.1:7001"
     http = "10.0.0.1:8001"
+    secret_file = "secret"
 
     [kv]
     peers = ["10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"]
@@ -28,6 +29,7 @@ from multiraft.config import (
     check_token_format,
     config_from,
     dialable,
+    is_confidential,
     no_such_field,
     normalize_address,
     overridden,
@@ -65,7 +67,8 @@ def members_of(peers: Iterable[str]) -> list[Member]:
 def _one(kind: type, what: str) -> Callable[[Any, attrs.Attribute[Any], Any], None]:
     def check(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
         if value is not None and type(value) is not kind:
-            raise ConfigError(f"kv.{attribute.name}", f"{value!r} is {what}")
+            shown = "the value" if is_confidential(attribute.name) else repr(value)
+            raise ConfigError(f"kv.{attribute.name}", f"{shown} is {what}")
 
     return check
 
@@ -166,23 +169,25 @@ class KvTable:
     hosts first. Default: it stays, and a host with another version refuses to start."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
     """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
-    Default: none, so any client that reaches `http` can read and write keys."""
+    It works beside the tokens of `secret_file`, also in cleartext. Default: none."""
     http_token_file: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
     """File that contains the token, instead of `http_token`. Relative to the directory of the configuration
     file. Default: none."""
     http_allowed_hosts: list[str] | None = attrs.field(default=None, validator=_strings)
     """Names that `/kv` accepts in the Host header besides IP literals and this machine's names; `*.domain`
-    and `*` are wildcards. Default: none, and the header is checked only on a loopback address without
-    credentials."""
+    and `*` are wildcards. With `secret_file`, the host's certificate has them too. Default: none, and the
+    header is checked only on a loopback address without credentials."""
     redis: str | None = attrs.field(default=None, validator=_one(str, "not an address"))
-    """`host:port` for Redis clients. Without a password or `http_tls`, only local clients are accepted.
-    Default: none.
+    """`host:port` for Redis clients. Without `secret_file`, a password or `http_tls`, only local clients are
+    accepted. Default: none.
     """
     redis_advertise: str | None = attrs.field(default=None, validator=_one(str, "not an address"))
     """`host:port` that Sentinel clients are told to dial. Default: `redis`, with the name in `advertise` in
     place of a wildcard."""
-    redis_password: str | None = attrs.field(default=None, validator=_one(str, "not a string"))
-    """Password that Redis clients send with AUTH. Default: none."""
+    redis_password: str | None = attrs.field(
+        default=None, validator=_one(str, "not a string in quotes"), repr=False
+    )
+    """Password that Redis clients can send with AUTH, beside the tokens of `secret_file`. Default: none."""
     redis_password_file: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
     """File whose first line is the Redis password, instead of `redis_password`. Default: none."""
     redis_split_transactions: bool | None = attrs.field(default=None, validator=_one(bool, "not a boolean"))

@@ -14,6 +14,7 @@ from multiraft.admin.serve import open_door, serving
 from multiraft.cluster import ClusterConfig, open_node
 from multiraft.engine.host.factory import AnyFactory
 from multiraft.errors import ConfigError
+from multiraft.exposure import require_closed_ports
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.http.access import access_warnings, key_guard
 from multiraft.kv.http.app import guard_keys
@@ -57,10 +58,12 @@ async def open_machines(
         **attrs.asdict(wanted.site),
     )
     claim = partial(claim_for_machines, wanted.host.data_dir, wanted.machines or "", config.application)
-    async with open_door(wanted.host, None if shares_late else shared_http) as door:
+    access, shared = wanted.access, None if shares_late else shared_http
+    await run_in_thread(require_closed_ports, wanted.host, access.token)
+    async with open_door(wanted.host, shared, data_token=access.token, names=access.allowed_hosts) as door:
         await run_in_thread(claim)
-        guard = await run_in_thread(key_guard, wanted.host, wanted.access, door.guard)
-        warnings = access_warnings(wanted.host, wanted.access, None, loopback=door.guard.loopback)
+        guard = await run_in_thread(key_guard, wanted.host, access, door.guard)
+        warnings = access_warnings(wanted.host, access, None)
         async with open_node(config, machines, report=door.front.tell, own_http=True) as node:
             await run_in_thread(partial(claim, has_started=True))
             host = node.cluster.host

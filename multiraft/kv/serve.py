@@ -16,6 +16,7 @@ from multiraft.cluster import Dismissed, PeersConfig, Site
 from multiraft.config import HostConfig
 from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError
+from multiraft.exposure import require_closed_ports
 from multiraft.kv import types
 from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
 from multiraft.kv.functions import PREFIX, namespaced
@@ -91,7 +92,7 @@ async def serve_kv(
             groups here, for somebody has this host join those of others one by one. Default: make what is
             missing.
         redis: Where to serve clients of Redis, too. Default: nowhere.
-        access: Who may use `/kv`. Default: any client that reaches `http`.
+        access: Who may use `/kv`. Default: as `config` says.
         site: Where this host stands, for a cluster that others join. Default: no zone, this machine.
         shared_http: Where the store is served as well, together with other processes of this machine, which
             then share the port for Redis' clients, too. The host stops when it is removed from its cluster.
@@ -164,7 +165,8 @@ async def open_kv(
     """A host of the store that serves as long as the block runs. Arguments as for `serve_kv`.
 
     Raises:
-        ConfigError: `http` is not set, or the cluster's keys are divided in another way.
+        ConfigError: `http` is not set, a port is open to other machines, or the cluster's keys are divided in
+            another way.
         AddressInUse: `http`, `listen` or `redis` cannot be bound.
         NotMember: This host's address is not among the members'.
         MultiraftError: What `open_host` raises, or what stopped the host later.
@@ -172,6 +174,8 @@ async def open_kv(
     if config.http is None:
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
+    access = access or HttpAccess()
+    await run_in_thread(require_closed_ports, config, access.token)
     await run_in_thread(check_for_store, config.data_dir)
     public = namespaced(functions)
     peers = PeersConfig(
@@ -181,9 +185,10 @@ async def open_kv(
         # It is served last. If the port is taken, this host must not have begun or joined a cluster by then.
         async with listening(redis.address, "kv.redis"):
             pass
+    names = (*access.allowed_hosts, *(() if redis is None else (redis.address, redis.advertise or "")))
     # open_host lets exceptions out bare, those of the nurseries below included.
     async with (
-        open_door(config, None if shares_late else shared_http) as door,
+        open_door(config, None if shares_late else shared_http, data_token=access.token, names=names) as door,
         open_database(
             peers,
             (*FUNCTIONS, *public.values()),
@@ -207,16 +212,15 @@ async def _serving(
     db: Database,
     door: Door,
     redis: RedisPort | None,
-    access: HttpAccess | None,
+    access: HttpAccess,
     functions: Mapping[str, Function[..., Any]],
     *,
     shared: bool,
     siblings: Sequence[str],
 ) -> AsyncIterator[Served]:
     host, not_ready = db.cluster.host, db.node.not_ready
-    access = access or HttpAccess()
     guard = await run_in_thread(key_guard, host.config, access, door.guard)
-    warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
+    warnings = access_warnings(host.config, access, redis)
     app = make_app(db, door.guard, key_guard=guard, functions=functions, not_ready=not_ready)
     app.beside(trim_after_growth)
     machine = prepare_door(host, door, siblings)
@@ -234,6 +238,7 @@ async def _serving(
                     [each.socket.fileno() for each in listeners],
                     password=redis.password,
                     split_transactions=redis.split_transactions,
+                    tokens=door.guard.tokens,
                     tls=door.tls,
                     memory=app.memory,
                     not_ready=not_ready,

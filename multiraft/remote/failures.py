@@ -24,6 +24,7 @@ from multiraft.errors import (
 from multiraft.failover import MISDIRECTED
 from multiraft.protocols import OLDEST_RELEASE, RELEASE
 from multiraft.remote import wire
+from multiraft.remote.sockets import Mistrusted
 
 TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)
 SERVERS: Final = {
@@ -70,6 +71,8 @@ def reported(host: str, described: Any) -> Exception:
 
 
 def broken(host: str, cause: object, *, is_unknown: bool = False) -> Failed:
+    if isinstance(cause, Mistrusted):
+        return Failed(host, AccessDenied(f"{host}: {cause}"))
     if type(cause) in (ssl.SSLError, ssl.SSLCertVerificationError):
         return Failed(host, ConfigError("tls", f"TLS with {host} failed: {cause}"), is_unknown=is_unknown)
     error = HostUnreachable(f"{host} did not answer: {cause or 'the connection was closed'}")

@@ -19,8 +19,13 @@ from multiraft.failover import NEXT_ADDRESS_S, Failover, address_of, name_of, sp
 from multiraft.remote import wire
 from multiraft.remote.driver import Callback, Driver
 from multiraft.runtime.forks import close_on_fork
+from multiraft.secret import why_mistrusted
 
 READ_BYTES: Final = 1 << 16
+
+
+class Mistrusted(OSError):
+    """The other side is not a host of the token's cluster, so it was sent nothing."""
 
 
 class Target:
@@ -193,7 +198,8 @@ class Stream:
         except ssl.SSLWantReadError:
             self._send(self._outgoing.read())
         except ssl.SSLError as error:
-            self._end(error)
+            reason = why_mistrusted(error, self._context)
+            self._end(error if reason is None else Mistrusted(reason))
         else:
             self._end(None)
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from multiraft.admin.failures import Refused
-from multiraft.admin.guard import Guard, is_loopback
+from multiraft.admin.guard import Guard
+from multiraft.exposure import is_loopback
 
 TOKEN = "0123456789abcdef"
 OPEN = Guard(token=None, certificates=False, loopback=True, name="127.0.0.1")

@@ -157,7 +157,7 @@ MODES = ("write", "callback-write", "read", "lease-read", "mixed", "idle", *TRAN
     "--token-file",
     envvar="MULTIRAFT_TOKEN_FILE",
     metavar="FILE",
-    help="With --connect: file that contains kv.http_token.",
+    help="With --connect: file with a token of the role data, or kv.http_token.",
 )
 @click.option("--cert", metavar="FILE", help="With --connect: client certificate for mutual TLS (PEM).")
 @click.option("--key", metavar="FILE", help="Private key of the client certificate (PEM).")

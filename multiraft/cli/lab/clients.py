@@ -146,7 +146,7 @@ async def _measure(
     """The warm-up, the measured window and the final check. `hosts` is None if they are not the run's own."""
     step, events = step_s(plan.seconds), list[dict[str, Any]]()
     tls = plan.connect[0].tls if plan.connect else None
-    async with open_scraper(target.metrics, tls) as scraper:
+    async with open_scraper(target.metrics, tls, target.token) as scraper:
         if plan.warmup:
             await _start_load(plan, clients)
             await watch_load(plan.warmup, "warming up", clients.children, shown)

@@ -132,7 +132,7 @@ async def _ask(api: Api) -> Answer:
             try:
                 await hosts.repeat(Ping())
             except AccessDenied as error:
-                raise HostRefused(f"{error}; give kv.http_token with --token-file") from None
+                raise HostRefused(f"{error}; give the token with --token-file") from None
             except ConfigError as error:
                 if error.field != "addresses":
                     raise

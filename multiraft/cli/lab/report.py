@@ -19,7 +19,8 @@ from multiraft import __version__
 from multiraft.cli.lab.machine import machine
 from multiraft.cli.lab.page import page_of
 from multiraft.cli.lab.sweep import Point
-from multiraft.errors import MultiraftError
+from multiraft.config import is_confidential, masked
+from multiraft.errors import NOT_SHOWN, MultiraftError
 
 FORMAT = 1
 """Of the figures in the file. A later one may say more; what this one reads must stay."""
@@ -41,11 +42,11 @@ def document_of(
         "format": FORMAT,
         "at": datetime.now().astimezone().isoformat(timespec="seconds"),
         "version": __version__,
-        "command": shlex.join(["multiraft", *sys.argv[1:]]),
+        "command": shlex.join(["multiraft", *map(_shown, sys.argv[1:])]),
         "machine": machine(data_dir, with_disk=not any(point.plan.connect for point in points)),
         "points": [
             {
-                "settings": point.plan.settings,
+                "settings": masked(point.plan.settings),
                 "result": {name: part for name, part in result.items() if name != "counters_per_host"},
                 "spread": point.spread(),
                 "median": point.runs.index(point.median),
@@ -57,6 +58,12 @@ def document_of(
         ],
         "fit": fit,
     }
+
+
+def _shown(argument: str) -> str:
+    """Without the value of a `--set` that is a token or a password."""
+    found = re.match(r"(--set=)?\s*(\w+)\s*=", argument)
+    return found[0] + NOT_SHOWN if found and is_confidential(found[2]) else argument
 
 
 def check_place(path: str) -> None:

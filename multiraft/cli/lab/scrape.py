@@ -16,6 +16,7 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 from multiraft.cli.lab.watch import used_since
+from multiraft.secret import pinned_context, without_authority
 
 STEP_S_MIN: Final = 1.0
 """A page costs its host some milliseconds."""
@@ -228,8 +229,12 @@ def _cpu_percent(before: Reading | None, now: Reading | None) -> float | None:
 
 @asynccontextmanager
 async def open_scraper(
-    addresses: Mapping[str, Sequence[str]], tls: ssl.SSLContext | None
+    addresses: Mapping[str, Sequence[str]], tls: ssl.SSLContext | None, token: str | None = None
 ) -> AsyncIterator[Scraper]:
+    tls = tls or pinned_context(token, "--token-file")
+    headers = {} if token is None else {"Authorization": f"Bearer {without_authority(token)}"}
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=len(addresses))
-    async with httpx.AsyncClient(verify=tls or False, trust_env=False, limits=limits) as http:
+    async with httpx.AsyncClient(
+        verify=tls or False, trust_env=False, limits=limits, headers=headers
+    ) as http:
         yield Scraper(http, "http" if tls is None else "https", addresses)

@@ -23,6 +23,7 @@ from multiraft.cli.scratch import scratch_folder
 from multiraft.cluster import Ranges
 from multiraft.ranges import Function
 from multiraft.runtime.application import load_module
+from multiraft.secret import read_secrets
 
 COUNTERS: Final = "multiraft.cli.lab.bench_host:counters"
 LOOK_S: Final = 0.2
@@ -47,6 +48,7 @@ class ServedHosts:
             # A fault hits the last host. One that no client has dialled may lead nothing by then.
             addresses=self._http[::-1],
             is_database=is_database,
+            token=_token(plan.settings.get("secret_file", os.environ.get("MULTIRAFT_SECRET_FILE"))),
             metrics={f"host {number}": [each] for number, each in enumerate(self._http, 1)},
             boundaries=self._divide(),
         )
@@ -73,7 +75,7 @@ class ServedHosts:
             self.children.append(await self._spawn(number))
         for address in self._http:
             await self._wait_for(address, "ready")
-        async with open_scraper(self.target.metrics, None) as scraper:
+        async with open_scraper(self.target.metrics, None, self.target.token) as scraper:
             for host in self.target.metrics:
                 while (reading := await scraper.read(host)) is None or reading.without_leader:
                     await self._pause()
@@ -96,7 +98,9 @@ class ServedHosts:
         return await start_child(f"host {number}", "multiraft", arguments, f"{data_dir}.log")
 
     async def _wait_for(self, address: str, path: str) -> None:
-        async with httpx.AsyncClient(trust_env=False, verify=False) as http:
+        token = self.target.token  # on loopback it counts in cleartext
+        headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+        async with httpx.AsyncClient(trust_env=False, verify=False, headers=headers) as http:
             while True:
                 try:
                     if (await http.get(f"http://{address}/{path}")).is_success:
@@ -108,6 +112,14 @@ class ServedHosts:
     async def _pause(self) -> None:
         self.check_running()
         await trio.sleep(LOOK_S)
+
+
+def _token(secret_file: str | None) -> str | None:
+    if secret_file is None:
+        return None
+    from multiraft.transport.authority import token_of  # only such runs pay for the import
+
+    return token_of(read_secrets(os.path.expanduser(secret_file))[-1], "data")
 
 
 def _functions(plan: Plan) -> list[str]:

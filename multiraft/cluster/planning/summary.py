@@ -18,6 +18,7 @@ from multiraft.status import TROUBLES_MAX, GroupLoad, GroupTrouble, HostHealth, 
 from multiraft.types import GroupId, Role
 
 HOSTS_NAMED: Final = 8
+INSECURE_NAMED: Final = 64
 HEAT_ROWS: Final = 128
 BUSIEST: Final = 20
 """Groups in each ranking."""
@@ -44,6 +45,8 @@ class Account:
     open_files: str | None = None
     """A warning, while they are running out."""
     library_version: str | None = None
+    insecure: str | None = None
+    """A warning, if it lets in hosts and clients without credentials."""
 
 
 def whole_health(
@@ -91,6 +94,10 @@ def whole_health(
 def _warnings(accounts: Mapping[str, Account]) -> list[str]:
     found = [f"{address} {each.open_files}" for address, each in accounts.items() if each.open_files]
     del found[HOSTS_NAMED:]
+    insecure = sorted(each.insecure for each in accounts.values() if each.insecure)
+    found += insecure[:INSECURE_NAMED]
+    if len(insecure) > INSECURE_NAMED:
+        found.append(f"{len(insecure) - INSECURE_NAMED} more hosts are `insecure`")
     hosts = defaultdict[str, list[str]](list)
     for address, each in sorted(accounts.items()):
         if each.library_version:

@@ -16,6 +16,7 @@ from multiraft.types import GroupId, KeyRange
 
 if TYPE_CHECKING:
     from multiraft.engine.host.access import EngineAccess
+    from multiraft.transport.strangers import Strangers
     from multiraft.transport.tls import CertificateWatch
 
 T = TypeVar("T")
@@ -49,6 +50,10 @@ class UpperLayers:
     http_address: str | None = None
     http_certificates: CertificateWatch | None = None
     config_warnings: tuple[str, ...] = ()
+    http_strangers: Strangers | None = None
+    """Clients that an `insecure` host has let in without credentials."""
+    insecure_warning: Callable[[], str | None] = lambda: None
+    """Set by the host."""
     why_closed: WhyClosed | None = None
     is_barred: IsBarred = lambda _link, _name: False
     """Whether the call of this name must not go to the host that answers on a link."""

@@ -2,8 +2,8 @@
 
     PUT, GET, DELETE /kv/<key>
 
-A task, a parser and a dozen objects for each request cost more than the write itself. So connections in
-cleartext are read here first. A plain request of these three goes into the store with an object that waits
+A task, a parser and a dozen objects for each request cost more than the write itself. So connections are
+read here first. A plain request of these three goes into the store with an object that waits
 for its outcome, and answers that are ready at the same time leave together. At any other request the
 connection goes on to the HTTP server, with that request unread: other paths, arguments, long bodies,
 mistakes. app.py answers all requests in the same words.
@@ -16,6 +16,7 @@ import select
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from email.utils import formatdate
+from functools import cached_property
 from time import time
 from typing import Final, cast
 
@@ -26,6 +27,7 @@ import trio
 from multiraft.admin.memory import SMALL_BYTES, Pool, Reservation
 from multiraft.engine.host.unexpected import contained
 from multiraft.errors import MultiraftError
+from multiraft.exposure import is_loopback
 from multiraft.failover import CLUSTER_HEADER, is_same_cluster
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
@@ -35,6 +37,8 @@ from multiraft.kv.types import keys, strings
 from multiraft.ranges import Database, Refused
 from multiraft.transport.accepted import UnreadStream
 from multiraft.transport.asgi import HttpServer
+from multiraft.transport.entrance import Stream
+from multiraft.transport.records import below_tls, records_of
 from multiraft.transport.visits import Visit, present
 
 FollowTrace = Callable[[Mapping[str, str]], AbstractContextManager[None]]
@@ -97,7 +101,7 @@ class Singles:
         self._writing = trio.lowlevel.ParkingLot()
         self._date = (0, b"")
 
-    async def __call__(self, stream: trio.SocketStream) -> UnreadStream | None:
+    async def __call__(self, stream: Stream) -> UnreadStream | None:
         """Serve a connection. None: it is over. Otherwise what came last is for the HTTP server.
 
         Raises:
@@ -185,7 +189,7 @@ class Singles:
 class _Client:
     """One connection; one request at a time."""
 
-    def __init__(self, singles: Singles, stream: trio.SocketStream) -> None:
+    def __init__(self, singles: Singles, stream: Stream) -> None:
         self.singles = singles
         self.pipeline = singles.db.pipeline()
         self.since = singles.tick
@@ -198,10 +202,10 @@ class _Client:
         """The answer says that the connection ends with it."""
         self._answer: bytes | memoryview = b""
         self.reservation: Reservation | None = None
-        self._stream = stream
-        self._socket = stream.socket
-        self.number = stream.socket.fileno()
-        self._visit = present() or Visit(stream)
+        self._stream, self._tls = stream, records_of(stream)
+        self._socket = below_tls(stream).socket
+        self.number = self._socket.fileno()
+        self._visit = present() or Visit(below_tls(stream))
         self._unread = b""
         self._size = 0
         """Of the request that has begun, once its head is there."""
@@ -214,9 +218,16 @@ class _Client:
 
     async def serve(self) -> UnreadStream | None:
         """As `Singles.__call__`."""
+        read = os.read if self._tls is None else self._tls.read_from
+        ahead = b"" if self._tls is None else self._tls.read_ahead()
         while self._socket.fileno() >= 0:
-            await trio.lowlevel.wait_readable(self._socket)
-            data = os.read(self._socket.fileno(), READ_BYTES)
+            data, ahead = ahead, b""
+            if not data:
+                await trio.lowlevel.wait_readable(self._socket)
+                try:
+                    data = read(self._socket.fileno(), READ_BYTES)
+                except BlockingIOError:
+                    continue
             if not data:
                 if self.reply is not None:
                     await self._wait_answered()  # it sends no more, and may still read
@@ -303,8 +314,10 @@ class _Client:
         body = self._unread[self._head_bytes : size]
         if b"?" in self._url or (body and method != b"PUT") or singles.not_ready() is not None:
             return False
-        host, authorization = self._headers[b"host"], self._headers.get(b"authorization", b"")
-        if singles.guard.refusal(host.decode("latin-1"), authorization.decode("latin-1")) is not None:
+        authorization = self._headers.get(b"authorization", b"").decode("latin-1")
+        if singles.guard.refusal(self._headers[b"host"].decode("latin-1"), authorization) is not None:
+            return False
+        if singles.guard.tokens.are_in(authorization) and not self._is_private:
             return False
         self._cluster = b""
         if CLUSTER in self._headers:
@@ -335,6 +348,11 @@ class _Client:
         except MultiraftError as error:
             reply.fail(error)
         return True
+
+    @cached_property
+    def _is_private(self) -> bool:
+        """Whether nothing crosses a network in cleartext. Raises: OSError."""
+        return self._tls is not None or is_loopback(self._socket.getpeername()[0])
 
     def _trace_headers(self) -> dict[str, str]:
         return {
@@ -407,6 +425,8 @@ class _Client:
     def answer(self, status: int, fields: bytes, body: bytes) -> None:
         """Have an answer sent."""
         self._answer = self.singles.head(status, len(body), fields + self._cluster) + body
+        if self._tls is not None:
+            self._answer = self._tls.seal(self._answer)
         self.ends = self.singles.closing
         self.sending = True
         self.since = self.singles.tick

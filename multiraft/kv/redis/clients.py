@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 from typing import TYPE_CHECKING, Final
 
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 def _auth(session: Session, words: Words) -> Reply:
     if len(words) > 3:
         raise Wrong(SYNTAX)
-    if session.server.password is None and len(words) == 2:
+    if session.server.password is None and not session.server.tokens.roles and len(words) == 2:
         raise Wrong(
             "ERR AUTH <password> called without any password configured for the default user. "
             "Are you sure your configuration is correct?"
@@ -28,9 +27,7 @@ def _auth(session: Session, words: Words) -> Reply:
 
 
 def _log_in(session: Session, user: bytes, password: bytes) -> None:
-    expected = session.server.password
-    if not (expected is None or hmac.compare_digest(password, expected.encode())) or user != b"default":
-        raise Wrong("WRONGPASS invalid username-password pair or user is disabled.")
+    session.login.check(user, password)
     session.allowed = True
 
 

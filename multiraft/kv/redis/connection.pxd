@@ -11,7 +11,7 @@ cdef class Connection:
     cdef public list held
     cdef public double taken_at, seen_at
     cdef public object sock, number, _tls, request_bytes, _pieces, _sent, unsent, progress, ended
-    cdef public object events, running_bytes
+    cdef public object events, running_bytes, _context
 
     cpdef receive(self)
     @cython.locals(words=list)

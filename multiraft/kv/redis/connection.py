@@ -7,13 +7,15 @@ import socket
 import ssl
 from collections import deque
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 import trio
 
 from multiraft.kv.redis.limits import GUARANTEED_BYTES, TOTAL_REQUEST_BYTES_MAX
 from multiraft.kv.redis.parser import ProtocolError, RequestParser
 from multiraft.kv.redis.session import Session
+from multiraft.transport.entrance import TLS_HANDSHAKE
+from multiraft.transport.records import Records
 
 RECEIVE_BYTES: Final = 64 * 1024
 MORE_BYTES, FEW_CLIENTS = 192 << 10, 64
@@ -42,10 +44,11 @@ class Connection:
     Args:
         sock: Connected, and not blocking.
         session: What its commands mean.
-        tls: Its settings, if the connection is to be encrypted.
+        tls: Its settings, if the connection may be encrypted. With a secret, its first byte decides.
     """
 
     __slots__ = (
+        "_context",
         "_parser",
         "_pieces",
         "_sent",
@@ -70,7 +73,9 @@ class Connection:
         self.sock = sock
         self.number = sock.fileno()
         self.session = session
-        self._tls = None if tls is None else _Tls(tls)
+        self._context = tls
+        """Until the first bytes have come."""
+        self._tls: Records | None = None
         self._parser = RequestParser()
         self.request_bytes = self.running_bytes = 0
         """This client's shares of `Buffered.requests` and `Buffered.running`."""
@@ -113,8 +118,13 @@ class Connection:
             return
         if len(data) == RECEIVE_BYTES and self.session.allowed:
             data += self._receive_more()
+        if self._context is not None:
+            self._begin(self._context, data)
         if self._tls is not None:
-            data = self._tls.decrypt(data)
+            try:
+                data = self._tls.unseal(data)  # the first reads shake hands
+            except ssl.SSLError:
+                raise Broken("") from None
             if self._tls.has_ended:  # so that the next read is an end of file, after these commands
                 with suppress(OSError):
                     self.sock.shutdown(socket.SHUT_RD)
@@ -123,6 +133,12 @@ class Connection:
                 return
         self._parser.feed(data)
         self.more = self._parser.more
+
+    def _begin(self, context: ssl.SSLContext, first: bytes) -> None:
+        self._context = None
+        if first[0] == TLS_HANDSHAKE or not self.session.server.tokens.roles:
+            self._tls = cast("Records", context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True))
+            self.session.login.is_private = True
 
     def _receive_more(self) -> bytes:
         try:
@@ -171,7 +187,10 @@ class Connection:
     def send(self, data: bytes) -> None:
         """Send as much as the client takes now, and keep the rest. Raises: Broken."""
         if self._tls is not None:
-            data = self._tls.encrypt(data)
+            try:
+                data = self._tls.seal(data)
+            except ssl.SSLError:  # the handshake is not over, or has failed
+                raise Broken("") from None
         if data and not self._pieces:
             sent = self._send(data)
             if sent == len(data):
@@ -224,35 +243,3 @@ class Connection:
     def close(self) -> None:
         with suppress(OSError):
             self.sock.close()
-
-
-class _Tls:
-    """The server's half of TLS, between bytes and bytes."""
-
-    def __init__(self, context: ssl.SSLContext) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-        self._open = self.has_ended = False
-
-    def decrypt(self, data: bytes) -> bytes:
-        """Raises: Broken."""
-        self._incoming.write(data)
-        parts: list[bytes] = []
-        try:
-            if not self._open:
-                self._tls.do_handshake()
-                self._open = True
-            while part := self._tls.read(RECEIVE_BYTES):
-                parts.append(part)
-        except ssl.SSLWantReadError:
-            return b"".join(parts)
-        except ssl.SSLError:
-            raise Broken("") from None
-        self.has_ended = True
-        return b"".join(parts)
-
-    def encrypt(self, data: bytes) -> bytes:
-        """`data` for the wire, behind what TLS has to say by itself."""
-        if data and self._open:
-            self._tls.write(data)
-        return self._outgoing.read()

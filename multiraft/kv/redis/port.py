@@ -19,11 +19,12 @@ from typing import Final
 
 import trio
 
-from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
+from multiraft.admin.tokens import NO_TOKENS, Tokens
 from multiraft.admin.web import clients_max
 from multiraft.compiled import task_entry
 from multiraft.engine.host.unexpected import contained, log_unexpected
+from multiraft.exposure import is_loopback
 from multiraft.kv.redis.budget import Shares
 from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
 from multiraft.kv.redis.intake import Intake
@@ -60,7 +61,7 @@ just when its connection is closed."""
 
 DENIED: Final = (
     "DENIED this port has neither a password nor TLS, so it is for programs on the same machine alone. "
-    "Give the host a password (redis_password_file) or certificates (http_tls)"
+    "Give the host a secret_file, a password (redis_password_file) or certificates (http_tls)"
 )
 
 log = get_logger("multiraft.redis")
@@ -196,6 +197,7 @@ class Port:
             self._balance()
             slow_s = SLOW_UNDER_PRESSURE_S if self._starved or self.server.memory.replies.waiting else SLOW_S
             for client in [*self._clients.values()]:
+                client.session.login.look()
                 if (
                     client.session.blocked
                     and not client.events & system.READABLE
@@ -398,6 +400,7 @@ class Port:
             return
         del self._clients[client.number]
         self._epoll.unregister(client.number)
+        client.session.login.note_if_stranger()
         if not client.ended:
             _note_hang_up(client)
         if reason:
@@ -460,6 +463,7 @@ async def open_port(
     listeners: Sequence[int],
     *,
     password: str | None = None,
+    tokens: Tokens = NO_TOKENS,
     tls: ssl.SSLContext | None = None,
     split_transactions: bool = False,
     not_ready: Callable[[], str | None] = lambda: None,
@@ -470,7 +474,8 @@ async def open_port(
     Args:
         listeners: Files of listening sockets; they stay open, and listen until this port closes.
         password: What clients have to say in AUTH. Default: nothing.
-        tls: Settings of a server. Default: cleartext.
+        tokens: What they can say in its place. With these, cleartext is served beside TLS.
+        tls: A server's context, from `transport.tls`. Default: cleartext.
         split_transactions: MULTI without WATCH is atomic only within each range, which is cheaper.
         not_ready: Why keys cannot be served just now; None: they can.
         memory: The budget that is shared with other front ends. Default: its own.
@@ -480,6 +485,7 @@ async def open_port(
             db,
             nursery,
             password=password,
+            tokens=tokens,
             split_transactions=split_transactions,
             not_ready=not_ready,
             memory=memory,

@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from multiraft.admin.memory import MemoryBudget
+from multiraft.admin.tokens import NO_TOKENS, Tokens
 from multiraft.kv.redis.about import About
 from multiraft.kv.redis.blocking import BlockedClients
 from multiraft.kv.redis.limits import Buffered
@@ -39,13 +40,14 @@ class Server:
         nursery: trio.Nursery,
         *,
         password: str | None = None,
+        tokens: Tokens = NO_TOKENS,
         split_transactions: bool = False,
         not_ready: Callable[[], str | None] = lambda: None,
         memory: MemoryBudget | None = None,
     ) -> None:
         self.db = db
         self.nursery = nursery
-        self.password = password
+        self.password, self.tokens = password, tokens
         self.split_transactions = split_transactions
         self.not_ready = not_ready
         self.tick = 0
