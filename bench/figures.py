@@ -23,6 +23,7 @@ QUICK = {
     "aging": ("--age", "200000", "--seconds", "10"),
     "etcd": ("--seconds", "3"),
     "served": (),
+    "encryption": ("--seconds", "2"),
     "overload": (),
     "scaleout": ("--hosts", "3", "12"),
     "transactions": (),

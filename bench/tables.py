@@ -209,6 +209,11 @@ def served(lines: Sequence[Line]) -> str:
     )
 
 
+def encryption(lines: Sequence[Line]) -> str:
+    heads = {"plain_cpu_us": "CPU-µs in cleartext", "secret_cpu_us": "with a secret", "ratio": "ratio"}
+    return columns(lines, "load", "{load}", **heads)
+
+
 def overload(lines: Sequence[Line]) -> str:
     p50 = digits(max(line["figures"]["p50_ms"]["median"] for line in lines))
     return f"![Goodput](plots/overload.svg)\n\nAt every load, half of the results took at most {p50} ms."
@@ -321,6 +326,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "aging": aging,
     "etcd": etcd,
     "served": served,
+    "encryption": encryption,
     "overload": overload,
     "scaleout": scaleout,
     "transactions": transactions,

@@ -34,7 +34,11 @@ def new_secret() -> str:
 
 def read_secrets(path: str | os.PathLike[str], field: str = "secret_file") -> tuple[bytes, ...]:
     """The secrets in a file, the newer one last. Blocks on the disk. Raises: ConfigError."""
-    words, path = read_text(path, field, errors="replace").split(), os.fspath(path)
+    path = os.fspath(path)
+    try:
+        words = read_text(path, field, errors="replace").split()
+    except ConfigError as error:
+        raise ConfigError(field, f"{error.reason} (the file from `multiraft secret new`)") from None
     found = [each[1] for word in words if (each := _SECRET.fullmatch(word))]
     if words and words[0].startswith(TOKEN_PREFIX):
         raise ConfigError(field, f"{path} holds a token; use the file that `multiraft secret new` has made")

@@ -1,6 +1,6 @@
 # Three hosts of the key-value store; with more replicas, further ones join them. See docs/deploy.md.
-#   kubectl create secret generic multiraft --from-literal=token=$(openssl rand -hex 32) \
-#     --from-literal=http-token=$(openssl rand -hex 32) --from-literal=redis-password=$(openssl rand -hex 32)
+#   multiraft secret new secret
+#   kubectl create secret generic multiraft --from-file=secret
 #   kubectl apply -f kubernetes.yaml
 apiVersion: v1
 kind: Service
@@ -95,10 +95,9 @@ spec:
               export MULTIRAFT_ADVERTISE="$HOSTNAME.multiraft:7001"
               exec multiraft serve --config /etc/multiraft/host.toml
           env:
-            - {name: MULTIRAFT_ADMIN_TOKEN_FILE, value: /run/secrets/multiraft/token}
-            - {name: MULTIRAFT_KV_HTTP_TOKEN_FILE, value: /run/secrets/multiraft/http-token}
+            - {name: MULTIRAFT_SECRET_FILE, value: /run/secrets/multiraft/secret}
+            - {name: MULTIRAFT_KV_HTTP_ALLOWED_HOSTS, value: multiraft-store}  # a name for the certificate
             - {name: MULTIRAFT_KV_REDIS, value: "0.0.0.0:6379"}
-            - {name: MULTIRAFT_KV_REDIS_PASSWORD_FILE, value: /run/secrets/multiraft/redis-password}
             - {name: MULTIRAFT_PROBE_HTTP, value: "0.0.0.0:9001"}
           resources:
             requests: {cpu: "1", memory: 512Mi}
@@ -122,9 +121,9 @@ spec:
               exec: {command: [sleep, "5"]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: token, mountPath: /run/secrets/multiraft, readOnly: true}
+            - {name: secret, mountPath: /run/secrets/multiraft, readOnly: true}
       volumes:
-        - name: token
+        - name: secret
           secret: {secretName: multiraft, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:

@@ -61,7 +61,7 @@ async def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
 
         def opened(letter: str, listen: str = "127.0.0.1:0") -> AbstractAsyncContextManager[Host]:
-            # Port 0 picks a free one, and host.address says which. In earnest: "10.0.0.1:7001".
+            # Port 0 picks a free one, and host.address says which. Another address needs a secret_file.
             config = HostConfig(data_dir=f"{folder}/{letter}", listen=listen, tick_interval_s=0.05)
             return open_host(config, machines=lambda group_id: Dictionary())
 

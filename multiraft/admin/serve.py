@@ -181,8 +181,7 @@ async def serving(
     def notes() -> tuple[str, ...]:
         return () if host.disk_full is None else (host.disk_full,)
 
-    host.upper.attach_http(door.address, door.certificates, warnings, not_ready)
-    host.upper.http_strangers = door.guard.tokens.strangers
+    host.upper.attach_http(door.address, door.certificates, warnings, not_ready, door.guard.tokens.strangers)
     log.info("http open", address=door.address, tls=door.server.secure, admin=not door.guard.closed)
     for warning in warnings:
         log.warning("insecure configuration", reason=warning)

@@ -34,7 +34,7 @@ EXAMPLES: Final = {
     "data_dir": "/var/lib/multiraft",
     "listen": "10.0.0.1:7001",
     "http": "127.0.0.1:8001",
-    "secret_file": "/etc/multiraft/secret",
+    "secret_file": "secret",
 }
 """Example values of fields that a host of the store needs and nobody can guess."""
 

@@ -105,3 +105,45 @@ async def test_only_one_read_across_ranges_exceeds_the_limit(autojump_clock):  #
         for _ in range(5):
             nursery.start_soon(run)
     assert (sizes, reads.size, reads.queue) == ([40] * 5, 0, {})
+
+
+async def test_clients_that_read_nothing_cost_the_others_no_work(nursery, autojump_clock, monkeypatch):  # noqa: ARG001
+    pool, other = Pool(), Reservation()
+    for client in range(4):
+        assert pool.try_reserve(Reservation(client), 4 * MIB)
+        for _ in range(250):
+            nursery.start_soon(pool.reserve, Reservation(client), MIB)
+    await wait_all_tasks_blocked()
+    steps, grant = Steps(), pool._grant
+    monkeypatch.setattr(pool, "_grant", lambda *arguments: steps.before_task_step(None) or grant(*arguments))
+    trio.lowlevel.add_instrument(steps)
+    await pool.reserve(other, MIB)
+    pool.release(other)
+    await trio.sleep(5)
+    assert len(pool.waiting) == 1000
+    assert steps.count < 20
+
+
+class Steps(trio.abc.Instrument):
+    count = 0
+
+    def before_task_step(self, _task):
+        self.count += 1
+
+
+async def test_connections_take_turns_at_a_full_pool(nursery):
+    pool, granted = Pool(), []
+    held = [Reservation() for _ in range(32)]
+    assert all(pool.try_reserve(each, MIB) for each in held)
+
+    async def reserve(client):
+        await pool.reserve(Reservation(client), MIB)
+        granted.append(client)
+
+    for client in "aaab":
+        nursery.start_soon(reserve, client)
+        await wait_all_tasks_blocked()
+    for each in held[:4]:
+        pool.release(each)
+        await wait_all_tasks_blocked()
+    assert "".join(granted) == "abaa"

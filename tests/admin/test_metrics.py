@@ -22,6 +22,7 @@ from multiraft.cli.ports import free_ports
 from tests.admin.hosts import GROUP, config, make_group, served, three
 from tests.api.programs import change
 from tests.processes.serving import serving
+from tests.security.credentials import Secret
 
 DOCS = Path(__file__).parents[2] / "docs"
 MONITORING = DOCS / "monitoring"
@@ -102,7 +103,10 @@ async def test_promtool_finds_nothing(tmp_path: Path) -> None:
 @pytest.mark.release
 async def test_prometheus_calls_somebody_when_a_host_dies(tmp_path: Path) -> None:
     """A real one scrapes three hosts by the shipped files; only its clock runs faster."""
-    async with serving(tmp_path) as cluster:
+    secret = Secret(tmp_path)
+    (tmp_path / "multiraft.token").write_text(secret.tokens["metrics"])
+    (tmp_path / "multiraft.pem").write_text(secret.ca)
+    async with serving(tmp_path, f"secret_file={secret.path}", "insecure=true") as cluster:
         targets = [host.url.removeprefix("http://") for host in cluster.hosts]
         async with prometheus(tmp_path, targets) as client:
             await until(client, 'sum(up{job="multiraft"})', 3)

@@ -19,6 +19,7 @@ from multiraft.cluster import ClusterConfig, open_cluster, whole
 from multiraft.ranges import open_database
 from tests.admin.hosts import GROUP, config, make_group, served, three
 from tests.api.programs import Ledger, change
+from tests.security.credentials import Secret
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
 
@@ -55,7 +56,7 @@ class Browser:
 
     def _look(self, scenario: Callable[[Any], T]) -> T:
         """Fails when a script of the page does."""
-        context = self._chromium.new_context()
+        context = self._chromium.new_context(ignore_https_errors=True)
         try:
             page = context.new_page()
             errors: list[str] = []
@@ -292,6 +293,22 @@ async def test_the_token_is_asked_for_once(browser: Browser, tmp_path: Path) -> 
             page.get_by_role("button", name="Continue").click()
             page.wait_for_selector("[data-verdict=healthy]")
             page.reload()
+            page.wait_for_selector("[data-verdict=healthy]")
+
+        await browser.look(scenario)
+
+
+async def test_with_a_secret_the_page_comes_over_tls_and_wants_the_role_admin(browser, tmp_path) -> None:
+    secret = Secret(tmp_path)
+    async with served(config(tmp_path / "data", secret_file=secret.path)) as each:
+
+        def scenario(page: Any) -> None:
+            page.goto(f"https://{each.host.http_address}/")
+            page.get_by_label("Admin token").fill(secret.tokens["data"])
+            page.get_by_role("button", name="Continue").click()
+            playwright.expect(page.locator("#login-error")).to_contain_text("role admin, not data")
+            page.get_by_label("Admin token").fill(secret.tokens["admin"])
+            page.get_by_role("button", name="Continue").click()
             page.wait_for_selector("[data-verdict=healthy]")
 
         await browser.look(scenario)

@@ -108,7 +108,7 @@ async def test_an_open_address_without_credentials_is_refused_at_the_start(tmp_p
 async def test_the_store_is_served_there_and_its_admin_api_is_closed(tmp_path: Path) -> None:
     """Also for those who come from this machine: nobody can tell a proxy from its own."""
     async with (
-        open_kv(config(tmp_path, http="0.0.0.0:0"), groups=1) as kv,
+        open_kv(config(tmp_path, http="0.0.0.0:0", insecure=True), groups=1) as kv,
         httpx.AsyncClient(trust_env=False, verify=False, timeout=10) as client,
     ):
         url = f"http://127.0.0.1:{kv.http.rpartition(':')[2]}"

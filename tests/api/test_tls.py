@@ -16,6 +16,7 @@ import trustme
 
 from multiraft import ConfigError, Host, HostConfig, Member, TlsConfig, open_host
 from multiraft.cli.ports import free_ports
+from multiraft.transport.tls import NOT_TLS, ONLY_TLS
 from tests.api.programs import (
     PATIENCE_S,
     Ledger,
@@ -152,8 +153,8 @@ async def test_both_sides_say_why_they_do_not_talk(
     foreign = "no authority in {}tls.ca has issued it"
     expired = "it has expired, or its authority's has"
     here, there = "its certificate is refused here: ", "it refuses this host's certificate: "
-    only = "it speaks TLS, and this host does not; set tls on both, or on neither"
-    no = "it does not speak TLS, and this host requires it; set tls on both, or on neither"
+    only = ONLY_TLS
+    no = NOT_TLS
     for dialing, dialed, client_says, server_says in [
         ("good", "foreign", here + foreign.format(""), there + foreign.format("its ")),
         ("foreign", "good", there + foreign.format("its "), here + foreign.format("")),

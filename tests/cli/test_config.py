@@ -31,6 +31,7 @@ def made(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Path:
     assert status == 0
     path = tmp_path / "host.toml"
     path.write_text(out)
+    assert run(capsys, "secret", "new", tmp_path / "secret")[0] == 0
     return path
 
 
@@ -156,8 +157,6 @@ def test_files_that_are_not_here_are_noted(capsys: pytest.CaptureFixture[str], m
             f"note: admin_token_file: cannot read {folder}/token: No such file or directory, {why}",
             f"note: tls.cert: cannot read {folder}/a.pem: No such file or directory, {why}",
             f"note: data_dir: {made} is not a directory, {why}",
-            "warning: any client that reaches 127.0.0.1:8001 can read and delete all keys over HTTP; "
-            "set kv.http_token or kv.http_token_file",
         ],
     )
 
@@ -174,10 +173,12 @@ def test_a_closed_admin_api_is_warned_of(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, made: Path
 ) -> None:
     monkeypatch.setenv("MULTIRAFT_LISTEN", "127.0.0.1:7001")
-    assert "admin API" not in run(capsys, "config", "check", made)[1]
     monkeypatch.setenv("MULTIRAFT_HTTP", "0.0.0.0:8001")
+    assert "admin API" not in run(capsys, "config", "check", made)[1]
+    made.write_text(made.read_text().replace('secret_file = "secret"', ""))
+    monkeypatch.setenv("MULTIRAFT_KV_HTTP_TOKEN", "y" * 32)
     status, out, _ = run(capsys, "config", "check", made)
     assert status == 0
-    assert "warning: the admin API needs admin_token" in out
+    assert "the admin API needs secret_file" in out
     monkeypatch.setenv("MULTIRAFT_ADMIN_TOKEN", "x" * 32)
     assert "admin API needs" not in run(capsys, "config", "check", made)[1]

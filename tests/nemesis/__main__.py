@@ -9,6 +9,7 @@ from pathlib import Path
 
 import trio
 
+from multiraft.secret import new_secret
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.faults import FAULTS
 from tests.nemesis.hosts import CAN_STALL, TIGHT_BUDGET, open_hosts
@@ -40,6 +41,7 @@ def parse():
     add("--leader-wait", type=positive, default=10, help="leader_wait_s of the hosts")
     add("--tenants", action="store_true", help="run open_cluster with explicit ranges, not a database")
     add("--tight-budget", action="store_true", help="the log's budget acts all the time")
+    add("--cleartext", action="store_true", help="the hosts have no secret")
     add("--every-call", action="store_true", help="go on until each public call has been made")
     add("--stale-reads", action="store_true", help="plant an anomaly, which the check must find")
     return parser.parse_args()
@@ -48,6 +50,9 @@ def parse():
 async def run(folder, options):
     fields = {"ranges": "explicit"} if options.tenants else {}
     host_fields = {"leader_wait_s": options.leader_wait} | (TIGHT_BUDGET if options.tight_budget else {})
+    if not options.cleartext:
+        (folder / "secret").write_text(new_secret())
+        host_fields["secret_file"] = str(folder / "secret")
     async with open_hosts(folder, options.hosts, fields, **host_fields) as cluster:
         await (nemesis := Run(cluster, options)).run()
     return dict(nemesis.counts)

@@ -103,10 +103,12 @@ class Clients(Load):
         return [*twice, *twice, *once, self.insert, self.session, *[self.get] * 4 * self._stale_reads]
 
     async def run(self, rate, stop):
-        addresses = [host.http for host in self.hosts]
+        addresses, token = [host.http for host in self.hosts], self.hosts[0].cluster.token
         async with AsyncExitStack() as stack:
             for first in range(len(addresses)):
-                remote = configure(addresses[first:] + addresses[:first], attempt_s=2, timeout_s=60)
+                remote = configure(
+                    addresses[first:] + addresses[:first], token=token, attempt_s=2, timeout_s=60
+                )
                 db = await stack.enter_async_context(connected(remote))
                 self.hosts.append(Connected(db, remote, self.outcomes))
             await self.repeat(self.workloads, rate, stop)

@@ -91,6 +91,18 @@ async def restored(cluster, _random, victim, _others):
         raise Violation(f"an outdated copy of {victim} keeps running")
 
 
+async def replace(cluster, _random, victim, others):
+    """The host loses its directory. A new one joins at its address, and gets its replicas as snapshots."""
+    with trio.CancelScope(shield=True):
+        await cluster.wait_replicated(others[0])  # or this loss would be the second one
+        victim.kill()
+        shutil.rmtree(victim.folder / "data")
+        victim.fields = victim.fields | {"join": [each.address for each in others]}
+        cluster.heal()
+        await victim.wait_ready()
+        await cluster.wait_replicated(victim)
+
+
 async def drain(_cluster, _random, victim, others):
     try:
         await others[0].ask("reshape", "drain", victim.address)
@@ -121,7 +133,7 @@ async def chaos(cluster, random, _victim, _others):
 
 
 NETWORK = (isolate, inbound, outbound, link, flap, reset)
-MINORITY = (kill, pause, *NETWORK, clock, restarts, restored, drain, *[stall] * CAN_STALL)
+MINORITY = (kill, pause, *NETWORK, clock, restarts, restored, replace, drain, *[stall] * CAN_STALL)
 """These leave every range a majority."""
 FAULTS = {each.__name__: each for each in (*MINORITY, halves, killall, chaos)}
 

@@ -17,7 +17,9 @@ import trio
 
 from multiraft.cli.ports import free_ports
 from multiraft.engine.groups.later import Later
+from multiraft.secret import read_secrets
 from multiraft.testing.simulator.world import Violation
+from multiraft.transport.authority import token_of
 from tests.field.syncs import HANGING_SYNC
 from tests.nemesis import application
 from tests.nemesis.wire import Wire
@@ -150,6 +152,8 @@ class Host:
 class Cluster:
     def __init__(self, folder, size, fields, host_fields, nursery):
         self.folder, self.host_fields, self.nursery = folder, SMALL_LOG | host_fields, nursery
+        secret_file = host_fields.get("secret_file")
+        self.token = secret_file and token_of(read_secrets(secret_file)[0], "data")
         environment = {"PYTHONPATH": str(Path(__file__).parents[2])}
         first = Host(self, "h1", **fields)
         self.hosts = [
@@ -191,6 +195,16 @@ class Cluster:
     async def wait_ready(self):
         for host in self.hosts:
             await host.wait_ready()
+
+    async def wait_replicated(self, host):
+        """Each range has three replicas, as far as `host` knows. Ranges may keep moving."""
+        with trio.move_on_after(TIMEOUT_S):
+            while True:
+                outcome, lacking = await host.ask("under_replicated")
+                if outcome is Outcome.DONE and not lacking:
+                    return
+                await trio.sleep(0.3)
+        raise Violation(f"ranges lack replicas after {TIMEOUT_S} s")
 
     async def wait_healthy(self):
         """All hosts know the same ranges, each has three replicas, and no lock is left."""

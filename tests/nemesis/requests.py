@@ -51,6 +51,10 @@ class ClusterRequests:
         waits += [f"range {each.id} is on {each.hosts}" for each in groups if len(each.hosts) != 3]
         return [(each.id, each.key_range.start, sorted(each.hosts)) for each in groups], waits
 
+    async def under_replicated(self):
+        health = await self.cluster.host.health()
+        return health.incomplete_ranges + health.under_replicated + health.without_leader
+
     async def check(self, group):
         return await self.cluster.host.check_group(group, repair=False)
 

@@ -41,7 +41,9 @@ def test_real_hosts_stay_consistent_under_faults(tmp_path):
 @pytest.mark.timeout(900)
 @pytest.mark.waits
 def test_real_hosts_of_tenants_stay_consistent_under_faults(tmp_path):
-    run = nemesis(tmp_path, "--tenants", "--every-call", "--faults", "isolate", "restarts", "drain")
+    run = nemesis(
+        tmp_path, "--tenants", "--cleartext", "--every-call", "--faults", "isolate", "restarts", "drain"
+    )
     assert run.returncode == 0, run.stdout
 
 

@@ -21,17 +21,21 @@ DEPLOY = Path(__file__).parents[2] / "docs" / "deploy"
 
 
 def test_the_container_is_told_the_rest_by_variables(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those of the example in the Containerfile."""
     given = dict(re.findall(r"-e (MULTIRAFT_\w+)='?([^' ]+)'?", (DEPLOY / "Containerfile").read_text()))
-    assert given.keys() == {"MULTIRAFT_ADVERTISE", "MULTIRAFT_KV_PEERS", "MULTIRAFT_KV_HTTP_TOKEN_FILE"}
-    (tmp_path / "token").write_text("x" * 64)
-    given["MULTIRAFT_KV_HTTP_TOKEN_FILE"] = str(tmp_path / "token")
+    assert given.keys() == {"MULTIRAFT_ADVERTISE", "MULTIRAFT_KV_PEERS"}
     for name, value in given.items():
         monkeypatch.setenv(name, value)
     assert main.run(["config", "show", str(DEPLOY / "host.toml"), "--json"]) == 0
-    assert '"advertise": "10.0.0.1:7001"' in capsys.readouterr().out
+    assert '"advertise": "10.0.0.1:7001"' in (shown := capsys.readouterr().out)
+    assert '"secret_file": "/run/secrets/multiraft"' in shown
+    assert main.run(["config", "check", str(DEPLOY / "host.toml")]) == 0
+
+
+def test_no_recipe_is_insecure() -> None:
+    assert [each.name for each in DEPLOY.iterdir() if "insecure" in each.read_text().lower()] == []
 
 
 @pytest.mark.parametrize(
@@ -63,21 +67,17 @@ def test_pods_begin_a_cluster_or_join_it(pod: str, said: str) -> None:
     assert config.host.advertise == f"{pod}.multiraft:7001"
 
 
-def test_pods_have_a_token_and_a_probe_port(tmp_path: Path) -> None:
-    text = (DEPLOY / "kubernetes.yaml").read_text().replace("/run/secrets/multiraft", str(tmp_path))
-    for name in re.findall(r"--from-literal=([\w-]+)=", text):
-        (tmp_path / name).write_text(name * 4)
+def test_pods_have_the_secret_and_a_probe_port() -> None:
+    text = (DEPLOY / "kubernetes.yaml").read_text()
     variables = dict(re.findall(r"name: (MULTIRAFT_\w+), value: (.*)}", text))
     config = load_serve_config(DEPLOY / "host.toml", variables | {"MULTIRAFT_ADVERTISE": "pod:7001"})
-    assert config.access.token == "http-token" * 4
+    (mounted,) = re.findall(r"name: secret, mountPath: ([\w/]+)", text)
+    assert config.host.secret_file == f"{mounted}/{re.findall(r'--from-file=(.*)', text)[0]}"
     ports = dict(re.findall(r"name: (\w+), containerPort: (\d+)", text))
     probed = [f"0.0.0.0:{ports[name]}" for name in re.findall(r"httpGet: .*port: (\w+)", text)]
     assert probed == [config.host.probe_http] * 3
     assert config.redis is not None
-    assert (config.redis.address, config.redis.password) == (
-        f"0.0.0.0:{ports['redis']}",
-        "redis-password" * 4,
-    )
+    assert config.redis.address == f"0.0.0.0:{ports['redis']}"
     for kind in ("name: multiraft-store", "kind: NetworkPolicy"):
         assert f"port: {ports['redis']}" in next(each for each in text.split("---") if kind in each)
 
@@ -100,8 +100,8 @@ def test_the_user_of_the_image_may_write_the_volume_of_a_pod() -> None:
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 def test_certificates_of_the_page_will_do(tmp_path: Path) -> None:
-    page = (DEPLOY.parent / "deploy.md").read_text(encoding="utf-8")
-    commands, settings = re.search(r"```sh\n(.*?)```\n\n```toml\n(.*?)```", page, re.DOTALL).groups()  # type: ignore[union-attr]  # it is there
+    page = (DEPLOY.parent / "security.md").read_text(encoding="utf-8")
+    commands, settings = re.search(r"```sh\n(openssl.*?)```\n\n```toml\n(.*?)```", page, re.DOTALL).groups()  # type: ignore[union-attr]  # it is there
     subprocess.run(["sh", "-ec", commands], cwd=tmp_path, capture_output=True, check=True)
     (tmp_path / "host.toml").write_text(f'data_dir = "data"\nlisten = "10.0.0.1:7001"\n{settings}')
     config = load_config(tmp_path / "host.toml")

@@ -12,6 +12,7 @@ import trio
 import trustme
 
 from multiraft import TlsConfig
+from multiraft.transport.tls import NOT_TLS, ONLY_TLS
 from tests.processes.fleet import (
     GROUP,
     FleetHost,
@@ -99,8 +100,8 @@ async def test_three_under_mutual_tls_and_three_that_do_not_belong(tmp_path: Pat
             (expired, here + out, there + out),
             (
                 plain,
-                "it does not speak TLS, and this host requires it; set tls on both, or on neither",
-                "it speaks TLS, and this host does not; set tls on both, or on neither",
+                NOT_TLS,
+                ONLY_TLS,
             ),
         ):
             await wait_reason(first, "peer connection closed", ours_says)

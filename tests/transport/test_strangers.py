@@ -286,7 +286,7 @@ def opening(
         (opening(settings=[0, *SETTINGS[1:]]), 400, "out of range"),
         (opening(settings=[1 << 63, *SETTINGS[1:]]), 400, "out of range"),
         (opening(settings=[True, *SETTINGS[1:]]), 400, "wrong number or types"),
-        (b"\x00" * (2 << 20), 413, "more than 1048576"),
+        (b"\x00" * (2 << 20), 413, "more than 16384"),
     ],
 )
 async def test_a_bad_hello_is_refused_with_a_reason(body: bytes, status: int, reason: str) -> None:

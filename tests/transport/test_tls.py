@@ -59,6 +59,21 @@ async def test_frames_pass_both_ways_under_mutual_tls(tmp_path: Path, ours: trus
         assert big.runs[0].size == 1_000_000
 
 
+async def test_a_write_just_after_the_end_of_tls_only_ends_its_lane(tmp_path: Path, ours: trustme.CA) -> None:
+    a, tls = Recorder(), load_tls(make_files(tmp_path, ours))
+    async with serve(hello(1), a, tls=tls) as one, serve(hello(2), Recorder(), tls=tls) as two:
+        one.connect(two.address)
+        await a.until(lambda r: len(r.ups) == 2)
+        writer = one._links[two.address, BULK]._writer
+        while writer._parked is None:
+            await trio.lowlevel.checkpoint()
+        writer._tls.incoming.write_eof()
+        with pytest.raises(ssl.SSLEOFError):
+            writer._tls.read(1)
+        assert one.send(two.address, BULK, [append(1, [b"x"])])
+        await a.until(lambda r: len(r.downs) == 1 and len(r.ups) == 3)
+
+
 async def test_names_are_checked_too(tmp_path: Path, ours: trustme.CA) -> None:
     a, b = Recorder(), Recorder()
     tls = load_tls(make_files(tmp_path, ours, name="localhost"))

@@ -94,8 +94,9 @@ class UpperLayers:
         certificates: CertificateWatch | None,
         warnings: tuple[str, ...],
         why_closed: WhyClosed,
+        strangers: Strangers | None = None,
     ) -> None:
-        self.http_address, self.http_certificates = address, certificates
+        self.http_address, self.http_certificates, self.http_strangers = address, certificates, strangers
         self.config_warnings, self.why_closed = warnings, why_closed
 
     def attach_label(self, label: Label) -> None:

@@ -18,6 +18,7 @@ from structlog.testing import capture_logs
 from multiraft.kv.redis import port
 from multiraft.kv.redis.connection import PART_S, Connection
 from multiraft.kv.redis.port import COMMANDS_AT_ONCE, ENDED_S, REPLY_S, open_port
+from multiraft.transport.tls import new_context
 from tests.kv.redis.servers import packed
 from tests.kv.redis.test_session import Outcomes, begun
 
@@ -203,7 +204,7 @@ async def test_a_long_pipeline_is_read_at_once_unless_there_are_many_clients(end
 
 
 async def test_commands_that_arrive_with_the_end_of_tls_are_kept(ends):
-    ca, server, client = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
+    ca, server, client = trustme.CA(), new_context(ssl.PROTOCOL_TLS_SERVER, []), ssl.create_default_context()
     ca.issue_cert("localhost").configure_cert(server)
     ca.configure_trust(client)
     ours = Connection(ends[1].sock, ends[1].session, server)
