@@ -63,7 +63,8 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
     if not every:
         print_group(api.post(f"groups/{group_id}/force-new", {}, timeout_s), api.place, as_json)
         return DONE
-    shares = api.get("health", "hosts")["hosts"]
+    health = api.get("health", "hosts")
+    shares = health["hosts"]
     for each in shares:
         if each["silent_s"] is not None and each["silent_s"] < LOST_S:
             raise HostRefused(
@@ -72,12 +73,18 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
             )
     running = {each["address"] for each in shares if each["silent_s"] is None or each["refused"]}
 
+    heard = {each["address"] for each in shares if each["silent_s"] is None}
     own = api.get("status", "address", limit=0)["address"]
     missing: dict[int, str] = {}
 
     def force(group_id: int) -> str | None:
         group = _group(api, group_id)
         if group is not None and not _has_lost_quorum(group, running, own):
+            if health["without_leader_s"] >= LOST_S and _is_stuck(group, heard, own):
+                raise HostRefused(
+                    "it has no leader, although most of its hosts answer. If their replicas are damaged or "
+                    "gone, force it by its id"
+                )
             return None
         try:
             forced = api.post(f"groups/{group_id}/force-new", {}, timeout_s)
@@ -112,6 +119,11 @@ def _has_lost_quorum(group: dict[str, Any], running: set[str], own: str) -> bool
     able = running - {*group.get("damaged_at", ()), *([own] if group.get("damaged") else [])}
     voters = [member["address"] in able for member in group["members"] if member["role"] == "voter"]
     return group["leader"] is None and 2 * sum(voters) <= len(voters)
+
+
+def _is_stuck(group: dict[str, Any], heard: set[str], own: str) -> bool:
+    """This host does not know of every replica that a running host has lost."""
+    return group["leader"] is None and not group["failed"] and not _has_lost_quorum(group, heard, own)
 
 
 def force_order(groups: Sequence[dict[str, Any]]) -> list[list[int]]:

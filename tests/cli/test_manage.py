@@ -337,6 +337,9 @@ async def test_all_groups_without_a_majority_go_on_alone(
         assert await good(capsys, a, "recover", "force-new", "--all", "--yes") == "2 of 4 groups recovered\n"
         assert await a.group(6).propose(change(ann=6)) == {"ann": 6}
         assert len(a.group(7).members) == 3
+        await a.create_group(9, members=members)  # b runs, and lacks its replica
+        result = await run(capsys, a, "recover", "force-new", "--all", "--yes")
+        assert (result.status, "group 9: it has no leader" in result.out) == (1, True)
 
 
 @pytest.mark.slow

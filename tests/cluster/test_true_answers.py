@@ -4,6 +4,8 @@ import pytest
 import trio
 
 from multiraft import EntriesCompacted, NoSuchRange, OutcomeUnknown, RangeChanged
+from multiraft.cluster.machine.receipts import Token
+from multiraft.cluster.routing.moments import packed
 from tests.cluster.tenant_fleet import restart, start, take
 from tests.cluster.test_tenants import reshape
 from tests.ranges.simulated_cluster import simulated
@@ -29,6 +31,26 @@ async def test_an_index_of_a_dropped_range_is_none_of_its_successor(fleet, count
     new = await take(a.node.entries(b"k"), 30)
     assert new == await a.node.query(b"k", b"k")
     assert await take(a.node.entries(b"k", new[0][0]), 29) == new[1:]
+
+
+@simulated
+async def test_a_repeat_is_not_shown_whose_original_came_while_its_key_was_split_off(fleet):
+    (a,) = await start(fleet, 1, "auto")
+    await a.node.propose(b"p", b"p:0")
+    group, now_ms = a.node.host.group(1), a.node.host.now_ms()
+    late = packed(group, b"p", b"p:1", Token(b"once", now_ms, now_ms + 10**6, group.applied))
+    await reshape(a.node.split, b"m")
+    right = a.node.host.group(a.node.router.ranges.find(b"p").group)
+    await right.propose(packed(right, b"p", b"p:1", Token(b"once", now_ms, now_ms + 10**6, right.applied)))
+    await reshape(a.node.merge, b"m")
+    after = group.applied
+    await group.propose(late)
+    repeat = group.applied
+    await a.node.propose(b"p", b"p:2", idempotency_key="other")
+    with pytest.raises(EntriesCompacted) as caught:
+        await take(a.node.entries(b"p", after, group=1), 1)
+    assert caught.value.index == repeat
+    assert [data for _, data in await take(a.node.entries(b"p", repeat, group=1), 1)] == [b"p:2"]
 
 
 @simulated

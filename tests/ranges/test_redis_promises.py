@@ -15,6 +15,7 @@ from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.workspace import transact
+from multiraft.ranges.transactions import coordinator
 from tests.ranges.simulated_cluster import simulated
 from tests.ranges.test_programs import send
 
@@ -121,3 +122,23 @@ async def test_a_script_publishes_once_and_after_its_commit(fleet, monkeypatch):
     monkeypatch.setattr(server.broker, "publish", publish)
     await transact(Session(server, 1), [b"a"], script)
     assert seen == [None]
+
+
+@pytest.mark.parametrize("through", range(4))
+@simulated
+async def test_a_write_that_waits_for_a_lock_ends_with_its_client(fleet, monkeypatch, through):
+    async def hold(tx):
+        await tx.get(b"k")
+        assert impatient.take([b"INCRBY", b"k", b"10"])
+        await trio.sleep(1)
+        impatient.give_up()
+        await trio.sleep(1)
+
+    monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0)
+    hosts = await fleet.start(4, (b"m",), functions=types.FUNCTIONS)
+    server = Server(hosts[through].server, fleet.nursery)
+    impatient, other = Session(server, 1), Session(server, 2)
+    await hosts[0].server.transact(hold)
+    await trio.sleep(5)
+    assert await run(other, "INCR k") == 1
+    assert not impatient.open

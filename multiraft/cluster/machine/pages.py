@@ -76,6 +76,11 @@ async def read_page(
             earlier = [*_owned(group, tail, at, [e for e in entries if e.index <= after])]
         except RangeChanged:
             earlier, until = [], at + 1
+            if isinstance(mark := tail.marks.get(until), Unite):
+                # While its key was away, the original may have gone into the other range's log.
+                away = [(entry, token) for entry, key, token in page if key in (mark.keys or ())]
+                if unsure := [entry.index for entry, token in away if token and token.checked < until]:
+                    raise EntriesCompacted(group.id, max(unsure)) from None
         except EntriesCompacted as error:
             unsure = [entry.index for entry, _, token in page if token and token.checked < error.index]
             raise EntriesCompacted(group.id, max([error.index, *unsure])) from None
