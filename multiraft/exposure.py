@@ -44,13 +44,14 @@ def _require_closed_listen(config: HostConfig) -> None:
         raise ConfigError("listen", reason)
 
 
-def require_closed_ports(config: HostConfig, token: str | None) -> None:
+def require_closed_ports(config: HostConfig, token: str | None, shared_http: str | None = None) -> None:
     """For a host that serves data on `http`, with `token` as its `kv.http_token`. Raises: ConfigError."""
     _require_closed_listen(config)
-    if config.http is None or config.secret_file or config.http_tls or config.insecure or token:
+    if config.secret_file or config.http_tls or config.insecure or token:
         return
-    if not is_local(config.http):
-        raise ConfigError("http", f"whoever reaches {config.http} could read and delete all data. {ADVICE}")
+    for address in filter(None, (config.http, shared_http)):
+        if not is_local(address):
+            raise ConfigError("http", f"whoever reaches {address} could read and delete all data. {ADVICE}")
 
 
 def checked_secrets(config: HostConfig) -> tuple[bytes, ...]:

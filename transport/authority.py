@@ -1,7 +1,8 @@
 """The certificate authority that follows from a cluster's secret, and the certificates of its hosts.
 
 Nothing expires and nothing is stored: whoever has the secret can make all of it again. With two secrets, the
-newer authority also signs the older one, so two parties trust each other if they share either.
+older authority also signs the newer one, so two parties trust each other if they share either. Never the
+other way round: every handshake shows that certificate, and it would keep the old secret valid for ever.
 """
 
 from __future__ import annotations
@@ -121,9 +122,9 @@ def tls_for_clients(secrets: Sequence[bytes], names: Iterable[str]) -> ssl.SSLCo
 
 def _credentials(secrets: Sequence[bytes], names: Iterable[str], *, dials: bool) -> tuple[bytes, bytes]:
     """A new chain of certificates and its key, as PEM."""
-    oldest, *newer = map(Authority, secrets)
+    *older, newest = map(Authority, secrets)
     key = ec.generate_private_key(_CURVE)
-    chain = [oldest.issue(key.public_key(), names, dials=dials), *(each.vouch_for(oldest) for each in newer)]
+    chain = [newest.issue(key.public_key(), names, dials=dials), *(each.vouch_for(newest) for each in older)]
     return (
         b"".join(each.public_bytes(Encoding.PEM) for each in chain),
         key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),

@@ -18,6 +18,8 @@ require_internals("trio", trio.SSLStream, "_ssl_object")
 
 RECORD_BYTES: Final = 1 << 14
 """The most that one record holds (RFC 8446, 5.1), so that a read of this size leaves nothing of it behind."""
+WRITE_BYTES: Final = 1 << 16
+"""A connection's buffer never shrinks, so it stays as large as its largest write."""
 
 
 class Records(ssl.SSLObject):
@@ -57,6 +59,11 @@ class Records(ssl.SSLObject):
 
     def seal(self, data: bytes | memoryview) -> bytes:
         """`data` for the socket. All of it must be written, and before anything that is sealed later."""
+        if len(data) > WRITE_BYTES:
+            view = memoryview(data)
+            return b"".join(
+                [self.seal(view[at : at + WRITE_BYTES]) for at in range(0, len(data), WRITE_BYTES)]
+            )
         if data:
             self.write(data)
         return self.outgoing.read()

@@ -129,6 +129,8 @@ class Pool:
         self._large_lines: Lines = {}
         self._watch = trio.Lock()
         """Only its holder has a timer. Clients that read nothing can have 100,000 requests wait."""
+        self._look_at = 0.0
+        """The next holder keeps this time: waiters may come and go faster than the timer."""
         self._by_connection: Counter[object] = Counter()
         self._held: dict[Reservation, float] = {}
 
@@ -158,13 +160,16 @@ class Pool:
         if self.try_reserve(reservation, size):
             return
         assert reservation not in self.waiting
+        if not self.waiting:
+            self._look_at = trio.current_time() + 1
         with trio.CancelScope() as scope:
             self.waiting[reservation] = (size, scope)
             self._lines_for(size).setdefault(reservation.connection, OrderedDict())[reservation] = None
             try:
                 async with self._watch:
                     while True:
-                        await trio.sleep(1)
+                        await trio.sleep_until(self._look_at)
+                        self._look_at = trio.current_time() + 1
                         self.wake()
                         self.disconnect_stalled()
             finally:

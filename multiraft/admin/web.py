@@ -29,6 +29,8 @@ from multiraft.transport.visits import connections_max, kept, lasting, present
 
 CHUNK_BYTES: Final = 256 << 10
 """The HTTP server copies what it is given several times, so it gets a reply in pieces."""
+TLS_CHUNK_BYTES: Final = 64 << 10
+"""A TLS connection keeps a buffer as large as its largest write."""
 PUT_FACTOR: Final = 3
 """Replaces `DECODED_FACTOR` for a body that is stored as it is."""
 TOO_MANY_STREAMS: Final = "too many of this host's connections are taken by feeds and other streams"
@@ -67,7 +69,8 @@ class _Exchange:
     between its releases.
     """
 
-    def __init__(self, receive: Any, send: Any, upload: Upload) -> None:
+    def __init__(self, receive: Any, send: Any, upload: Upload, chunk_bytes: int) -> None:
+        self._chunk_bytes = chunk_bytes
         self._receive, visit = receive, present()
         self._send = send if visit is None else partial(visit.sending, send)
         self._ending = False
@@ -82,8 +85,8 @@ class _Exchange:
         elif message["type"] == "http.response.body":
             body, self._ending = message.get("body", b""), not message.get("more_body")
             if body and not self._ending:
-                for at in range(0, len(body), CHUNK_BYTES):
-                    chunk = body[at : at + CHUNK_BYTES]
+                for at in range(0, len(body), self._chunk_bytes):
+                    chunk = body[at : at + self._chunk_bytes]
                     self.reply.sent += len(chunk)
                     await self._send({**message, "body": chunk})
                 return
@@ -179,7 +182,9 @@ class HttpApp(QuartTrio):
         self._under_way += 1
         limit = self.body_limits.get(scope.get("path"), self.config["MAX_CONTENT_LENGTH"])
         upload = Upload(self.memory, self._arriving, limit, partial(self._is_authorized, scope))
-        exchange = _Exchange(receive, send, upload)
+        exchange = _Exchange(
+            receive, send, upload, TLS_CHUNK_BYTES if scope.get("scheme") == "https" else CHUNK_BYTES
+        )
         _exchange.set(exchange)
         try:
             with exchange.stay, exchange.connected:

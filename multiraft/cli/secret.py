@@ -83,7 +83,9 @@ def token(path: str, role: str) -> None:
 def ca(path: str) -> None:
     """Print the certificate with which curl, Redis clients and Prometheus verify the hosts.
 
+    It is that of the newest secret in FILE.
+
     \b
       multiraft secret ca /etc/multiraft/secret > ca.pem
     """
-    print(authorities_pem(read_secrets(path, "FILE")), end="")
+    print(authorities_pem(read_secrets(path, "FILE")[-1:]), end="")

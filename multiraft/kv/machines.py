@@ -59,7 +59,7 @@ async def open_machines(
     )
     claim = partial(claim_for_machines, wanted.host.data_dir, wanted.machines or "", config.application)
     access, shared = wanted.access, None if shares_late else shared_http
-    await run_in_thread(require_closed_ports, wanted.host, access.token)
+    await run_in_thread(require_closed_ports, wanted.host, access.token, shared_http)
     async with open_door(wanted.host, shared, data_token=access.token, names=access.allowed_hosts) as door:
         await run_in_thread(claim)
         guard = await run_in_thread(key_guard, wanted.host, access, door.guard)

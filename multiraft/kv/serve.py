@@ -175,7 +175,7 @@ async def open_kv(
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
     access = access or HttpAccess()
-    await run_in_thread(require_closed_ports, config, access.token)
+    await run_in_thread(require_closed_ports, config, access.token, shared_http)
     await run_in_thread(check_for_store, config.data_dir)
     public = namespaced(functions)
     peers = PeersConfig(

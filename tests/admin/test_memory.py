@@ -147,3 +147,16 @@ async def test_connections_take_turns_at_a_full_pool(nursery):
         pool.release(each)
         await wait_all_tasks_blocked()
     assert "".join(granted) == "abaa"
+
+
+async def test_a_stalled_reader_is_disconnected_although_waiters_keep_giving_up(nursery, autojump_clock):  # noqa: ARG001
+    async def wait_briefly():
+        with trio.move_on_after(2):
+            await pool.reserve(Reservation(), 60 * MIB)
+
+    pool, gone = Pool(), []
+    assert pool.try_reserve(Reservation(disconnect=lambda: gone.append(trio.current_time())), 60 * MIB)
+    for _ in range(40):
+        nursery.start_soon(wait_briefly)
+        await trio.sleep(0.3)
+    assert gone[0] == 8

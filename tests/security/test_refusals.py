@@ -94,6 +94,7 @@ def test_a_credential_in_the_wrong_place_is_neither_shown_nor_sent(capsys, tmp_p
         ("status", *host, "--token-file", token),
         ("status", *host, "--token-file", secret.path),
         ("status", *host, token),
+        ("top", *host, "--keys", "--data-token-file", secret.token_file("admin")),
         ("secret", "token", line),
         ("bench", "--set", f"admin_token {token[10:40]}"),
     ):

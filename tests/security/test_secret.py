@@ -15,8 +15,10 @@ from multiraft.cli import main
 from multiraft.client import Client
 from multiraft.remote.settings import configure
 from multiraft.secret import bearer, pinned_context, read_secrets
+from multiraft.transport import authority
 from multiraft.transport.authority import authorities_pem, tls_for_clients, tls_for_hosts, token_of
 from multiraft.transport.strangers import RECENT_S, Strangers
+from multiraft.transport.tls import new_context
 
 OLD, NEW, FOREIGN = (bytes([each]) * 32 for each in range(3))
 LINE = f"multiraft-secret:{OLD.hex()}"
@@ -58,7 +60,7 @@ def test_the_commands_make_a_private_file_and_never_replace_one(capsys, tmp_path
     old, new = read_secrets(path)
     assert (old, path.stat().st_mode & 0o777) == (first, 0o640)
     assert run(capsys, "secret", "token", path) == (0, token_of(new, "data") + "\n")
-    assert run(capsys, "secret", "ca", path) == (0, authorities_pem([old, new]))
+    assert run(capsys, "secret", "ca", path) == (0, authorities_pem([new]))
 
 
 @pytest.mark.parametrize(
@@ -119,6 +121,24 @@ def test_two_parties_trust_each_other_if_they_share_a_secret(ours, theirs):
         else:
             with pytest.raises(ssl.SSLCertVerificationError):
                 shaken(client, server)
+
+
+def test_a_change_leaves_nothing_that_keeps_the_old_secret_valid():
+    during, _ = shaken(tls_for_hosts([OLD, NEW]).client, tls_for_hosts([OLD, NEW]).server)
+    seen = "".join(map(ssl.DER_cert_to_PEM_cert, during.get_unverified_chain())).encode()
+    chain, key = authority._credentials([OLD], ["multiraft"], dials=True)
+    authority._load(outdated := new_context(ssl.PROTOCOL_TLS_SERVER, []), chain + seen, key)
+    for client in (tls_for_hosts([NEW]).client, pinned_context(token_of(NEW, "data"), "")):
+        with pytest.raises(ssl.SSLCertVerificationError):
+            shaken(client, outdated)
+
+
+def test_a_large_write_leaves_no_large_buffer():
+    client, server = shaken((tls := tls_for_hosts([OLD])).client, tls.server)
+    write, sizes, data = client.write, [], os.urandom(1_000_001)
+    client.write = lambda part: sizes.append(len(part)) or write(part)
+    assert server.unseal(client.seal(data)) == data
+    assert max(sizes) == 64 << 10
 
 
 def test_a_token_makes_no_host():

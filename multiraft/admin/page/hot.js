@@ -17,7 +17,8 @@ function fill(id, rows, nothing) {
 
 async function load() {
   const token = sessionStorage.getItem("data-token");
-  const answer = await ask("/admin/cluster/hot", { headers: token ? { "X-Data-Token": token } : {} });
+  const isSafe = isSecureContext || !token?.startsWith("mr1."); // as in `ask`
+  const answer = await ask("/admin/cluster/hot", { headers: token && isSafe ? { "X-Data-Token": token } : {} });
   const found = await answer.json();
   $("hot").hidden = $("hot-link").hidden = !answer.ok;
   if (!answer.ok) return;
