@@ -111,6 +111,8 @@ def why_mistrusted(error: BaseException | None, context: object) -> str | None:
     reason = getattr(error, "reason", None)
     if reason == "WRONG_VERSION_NUMBER":
         return "it does not speak TLS, which this token needs: give the host its secret_file"
+    if reason in ("TLSV1_ALERT_PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL"):
+        return "it is no host, and this token trusts only hosts: a proxy must pass TCP through"
     if reason == "TLSV13_ALERT_CERTIFICATE_REQUIRED":
         return "it serves only other hosts: use the host's http address, not its listen address"
     return None

@@ -48,9 +48,10 @@ class Strangers:
 
     def listed(self) -> str:
         """The recent addresses in words; empty if there are none."""
-        since = self._clock() - RECENT_S
-        recent = {ip for ip, at in self._came_at.items() if at >= since}
-        found = sorted(recent.union(ip for sock, ip in self._connections.items() if sock.fileno() >= 0))
+        now = self._clock()
+        recent = {ip: f"{now - at:.0f} s ago" for ip, at in self._came_at.items() if at >= now - RECENT_S}
+        recent |= {ip: "connected" for sock, ip in self._connections.items() if sock.fileno() >= 0}
+        found = [f"{ip} ({when})" for ip, when in sorted(recent.items())]
         return ", ".join(found[:SHOWN]) + (f" and {len(found) - SHOWN} more" if len(found) > SHOWN else "")
 
 

@@ -114,3 +114,20 @@ async def test_a_watch_notices_an_item_that_contending_transactions_create_and_d
     assert await db.get(b"k") is None
     with pytest.raises(WatchConflict):
         await db.batch([(add, b"a", 1)], watch=[seen])
+
+
+@simulated
+async def test_many_reads_of_large_values_take_turns_with_other_work(fleet):
+    async def get():
+        assert await db.get(b"large") == value
+        done.append("get")
+        first.set()
+
+    db, done, first, value = await start(fleet), [], trio.Event(), bytes(900_000)
+    await db.put(b"large", value)
+    async with trio.open_nursery() as nursery:
+        for _ in range(600):
+            nursery.start_soon(get)
+        await first.wait()
+        assert len(done) < 20
+    assert len(done) == 600

@@ -102,6 +102,11 @@ def test_a_credential_in_the_wrong_place_is_neither_shown_nor_sent(capsys, tmp_p
         assert status == 2
         assert token[12:30] not in said
         assert line[-20:] not in said
+    (path := tmp_path / "host.toml").write_text(
+        f'data_dir = "d"\nlisten = "127.0.0.1:1"\nsecret_file = "{line}"'
+    )
+    status, said = run(capsys, "config", "show", path)
+    assert (status, line[-20:] in said) == (0, False)
 
 
 @pytest.mark.slow

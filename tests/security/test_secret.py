@@ -173,9 +173,9 @@ def test_strangers_are_listed_for_ten_minutes():
     strangers.note("10.0.0.9")
     now[0] = RECENT_S
     strangers.note("10.0.0.8")
-    assert strangers.listed() == "10.0.0.8, 10.0.0.9"
+    assert strangers.listed() == "10.0.0.8 (0 s ago), 10.0.0.9 (600 s ago)"
     now[0] += 1
-    assert strangers.listed() == "10.0.0.8"
+    assert strangers.listed() == "10.0.0.8 (1 s ago)"
     for each in range(1000):
         strangers.note(f"10.1.0.{each}")
     assert strangers.listed().endswith(" and 240 more")

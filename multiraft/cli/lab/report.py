@@ -20,7 +20,7 @@ from multiraft.cli.lab.machine import machine
 from multiraft.cli.lab.page import page_of
 from multiraft.cli.lab.sweep import Point
 from multiraft.config import is_confidential, masked
-from multiraft.errors import NOT_SHOWN, MultiraftError
+from multiraft.errors import NOT_SHOWN, MultiraftError, without_credentials
 
 FORMAT = 1
 """Of the figures in the file. A later one may say more; what this one reads must stay."""
@@ -63,7 +63,7 @@ def document_of(
 def _shown(argument: str) -> str:
     """Without the value of a `--set` that is a token or a password."""
     found = re.match(r"(--set=)?\s*(\w+)\s*=", argument)
-    return found[0] + NOT_SHOWN if found and is_confidential(found[2]) else argument
+    return found[0] + NOT_SHOWN if found and is_confidential(found[2]) else without_credentials(argument)
 
 
 def check_place(path: str) -> None:

@@ -76,6 +76,9 @@ def whole_health(
     waits_s = [each.since_s or 0.0 for each in found.values()]
     at_risk = max(own.at_risk, counted[Trouble.AT_RISK])
     inconsistent = {group for each in accounts.values() for group in each.inconsistent}
+    # The asking host's account repeats its warning, perhaps with other times after the first comma.
+    repeated = tuple(each.insecure.partition(",")[0] for each in accounts.values() if each.insecure)
+    own_warnings = [each for each in own.warnings if not each.startswith(repeated)]
     return attrs.evolve(
         own,
         groups=max(own.groups, len(rows) + (own.directory is not None)),
@@ -87,7 +90,7 @@ def whole_health(
         ),
         worst=tuple(nsmallest(TROUBLES_MAX, found.values(), key=attrgetter("what", "group"))),
         inconsistent=tuple(sorted(inconsistent.union(own.inconsistent))),
-        warnings=tuple(dict.fromkeys([*own.warnings, *_warnings(accounts)])),
+        warnings=tuple(dict.fromkeys([*own_warnings, *_warnings(accounts)])),
     )
 
 
