@@ -327,8 +327,13 @@ class Port:
             self._intake.shrank(client)
         if len(session.replies) > session.open:  # else none is ready
             self._answer(client)
-        if client.more and client.held is None and not session.closing and session.has_capacity():
+        session.has_more = (
+            client.more and client.held is None and not session.closing and session.has_capacity()
+        )
+        if session.has_more:
             self._queue(client)
+        else:
+            session.start_if_due()
         if session.closing:
             self._watch(client, client.events & ~system.READABLE)
         elif not client.more and client.held is None:

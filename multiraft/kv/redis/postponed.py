@@ -27,6 +27,8 @@ class Postponed:
         """In order. Each has its plan as its `request`."""
         self.sets = 0
         """How many are plain SETs, whose replies need no room, until the first of all starts."""
+        self.is_due = False
+        """All earlier commands have ended, and these have not started."""
         self.is_in_doubt = False
         """An earlier write has an unknown outcome, so these could overtake it."""
         self.separate = 0

@@ -5,7 +5,7 @@ from multiraft.kv.redis.replies cimport Found, Pending, Planned, Written
 
 @cython.final
 cdef class Session:
-    cdef public bint resp3, allowed, closing, overflowed, _reading, _chained, _alone, has_given_up
+    cdef public bint resp3, allowed, closing, overflowed, _reading, _chained, _alone, has_given_up, has_more
     cdef public int64_t open, open_sets, reply_bytes, _expected_bytes, _sent_bytes, subscription_bytes
     cdef public int64_t wanted_bytes
     cdef public set deferred
