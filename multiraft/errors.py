@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
 NOT_SHOWN: Final = "(not shown)"
 _CREDENTIAL: Final = re.compile(
-    r"mr1\.[a-z]+\.[\w.-]+|multiraft-secret:\w+|(?<=_token=)[^\s)]+|(?<=_password=)[^\s)]+|(?<=://)\S*(?=@)"
+    r"mr1\.(?:metrics|data|admin)\.[\w-]{20,}[\w.-]*|multiraft-secret:\w+|"
+    r"(?<=_token=)[^\s)]+|(?<=_password=)[^\s)]+|(?<=://)\S*(?=@)"
 )
 
 

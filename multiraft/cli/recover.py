@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
@@ -63,8 +64,7 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
     if not every:
         print_group(api.post(f"groups/{group_id}/force-new", {}, timeout_s), api.place, as_json)
         return DONE
-    health = api.get("health", "hosts")
-    shares = health["hosts"]
+    shares = api.get("health", "hosts")["hosts"]
     for each in shares:
         if each["silent_s"] is not None and each["silent_s"] < LOST_S:
             raise HostRefused(
@@ -80,11 +80,13 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
     def force(group_id: int) -> str | None:
         group = _group(api, group_id)
         if group is not None and not _has_lost_quorum(group, running, own):
-            if health["without_leader_s"] >= LOST_S and _is_stuck(group, heard, own):
-                raise HostRefused(
-                    "it has no leader, although most of its hosts answer. If their replicas are damaged or "
-                    "gone, force it by its id"
-                )
+            if group_id in leaderless and _is_stuck(group, heard, own):
+                time.sleep(max(0, began + LOST_S - time.monotonic()))  # an ordinary election ends meanwhile
+                if (later := _group(api, group_id)) is not None and _is_stuck(later, heard, own):
+                    raise HostRefused(
+                        "it has no leader, although most of its hosts answer. Only if their replicas are "
+                        "damaged or gone, force it by its id"
+                    )
             return None
         try:
             forced = api.post(f"groups/{group_id}/force-new", {}, timeout_s)
@@ -99,7 +101,8 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
                 click.echo(f"group {group_id} {keys}".rstrip() + f": {missing[group_id]}")
         return "recovered"
 
-    rows = api.groups()
+    rows, began = api.groups(), time.monotonic()
+    leaderless = {row["id"] for row in rows if row["leader"] is None}
     ids, stages = [row["id"] for row in rows], _stages(api, rows, is_alone=running <= {own})
     nothing = "no group has lost its quorum"
     return for_each(ids, force, as_json, nothing=nothing, more={"missing": missing}, stages=stages)

@@ -1,6 +1,7 @@
 """A request fails as its calls would in order on one range. On a simulated host."""
 
 from itertools import permutations
+from weakref import WeakSet
 
 import pytest
 import trio
@@ -131,3 +132,21 @@ async def test_many_reads_of_large_values_take_turns_with_other_work(fleet):
         await first.wait()
         assert len(done) < 20
     assert len(done) == 600
+
+
+@simulated
+async def test_reads_that_take_turns_do_not_keep_their_replies(fleet):
+    class Reader:
+        listening = True
+
+        def resolve(self, _):
+            served.add(self)
+            kept.append(len(served))
+
+    (host,) = await fleet.start(1, (), functions=types.FUNCTIONS)
+    db, served, kept = host.server, WeakSet(), []
+    await db.put(b"large", bytes(900_000))
+    for _ in range(200):
+        db.pipeline().batch([(types.strings.get, b"large")], Reader())
+    await until(lambda: len(kept) == 200)
+    assert max(kept) < 20

@@ -8,6 +8,7 @@ from multiraft import ConfigError, HostConfig, open_host
 from multiraft.cli import main
 from multiraft.cli.lab import report
 from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.config import masked
 from multiraft.kv.config import HttpAccess, ServeConfig
 from multiraft.kv.machines import open_machines
 from multiraft.kv.serve import open_kv
@@ -107,6 +108,10 @@ def test_a_credential_in_the_wrong_place_is_neither_shown_nor_sent(capsys, tmp_p
     )
     status, said = run(capsys, "config", "show", path)
     assert (status, line[-20:] in said) == (0, False)
+
+
+def test_a_name_that_begins_like_a_token_is_shown():
+    assert masked({"listen": "mr1.data.example.com:7001"}) == {"listen": "mr1.data.example.com:7001"}
 
 
 @pytest.mark.slow
