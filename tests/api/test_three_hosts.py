@@ -22,6 +22,7 @@ from tests.api.programs import (
     open_hosts,
     until,
 )
+from tests.security.credentials import Secret
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
 
@@ -108,14 +109,26 @@ async def test_addresses_may_carry_a_scheme_or_not(tmp_path: Path, scheme: str) 
 
 
 async def test_advertise_is_what_other_hosts_dial(tmp_path: Path) -> None:
-    ports = free_ports(2)
+    ports, secret = free_ports(2), Secret(tmp_path).path
     async with (
         open_host(
-            host_config(tmp_path, "a", listen=f"0.0.0.0:{ports[0]}", advertise=f"localhost:{ports[0]}"),
+            host_config(
+                tmp_path,
+                "a",
+                listen=f"0.0.0.0:{ports[0]}",
+                advertise=f"localhost:{ports[0]}",
+                secret_file=secret,
+            ),
             machines=lambda _g: Ledger(),
         ) as a,
         open_host(
-            host_config(tmp_path, "b", listen=f"0.0.0.0:{ports[1]}", advertise=f"localhost:{ports[1]}"),
+            host_config(
+                tmp_path,
+                "b",
+                listen=f"0.0.0.0:{ports[1]}",
+                advertise=f"localhost:{ports[1]}",
+                secret_file=secret,
+            ),
             machines=lambda _g: Ledger(),
         ) as b,
     ):

@@ -163,7 +163,7 @@ async def _restart(cluster: Cluster) -> None:
 def test_commands_in_processes_of_their_own(tmp_path: Path) -> None:
     """What is wrong is one line, for a host that cannot start and for a command that finds none."""
     done = multiraft(
-        *("serve", "--listen", "127.0.0.1:0", "--http", "0.0.0.0:0", "--data-dir", tmp_path / "a"),
+        *("serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir", tmp_path / "a"),
         *("--set", f"admin_token_file={tmp_path / 'token'}"),
     )
     assert done.status == 2
