@@ -94,13 +94,13 @@ async def restored(cluster, _random, victim, _others):
 async def replace(cluster, _random, victim, others):
     """The host loses its directory. A new one joins at its address, and gets its replicas as snapshots."""
     with trio.CancelScope(shield=True):
-        await cluster.wait_replicated(others[0])  # or this loss would be the second one
+        number = await victim.require("number")
         victim.kill()
         shutil.rmtree(victim.folder / "data")
         victim.fields = victim.fields | {"join": [each.address for each in others]}
         cluster.heal()
         await victim.wait_ready()
-        await cluster.wait_replicated(victim)
+        await cluster.wait_replaced(number, others[0])  # or the next fault would be the second one
 
 
 async def drain(_cluster, _random, victim, others):

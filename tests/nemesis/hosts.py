@@ -196,15 +196,15 @@ class Cluster:
         for host in self.hosts:
             await host.wait_ready()
 
-    async def wait_replicated(self, host):
-        """Each range has three replicas, as far as `host` knows. Ranges may keep moving."""
+    async def wait_replaced(self, number, asked):
+        """No range depends on the host of that number, as far as `asked` knows. Ranges may keep moving."""
         with trio.move_on_after(TIMEOUT_S):
             while True:
-                outcome, lacking = await host.ask("under_replicated")
+                outcome, lacking = await asked.ask("lacking", number)
                 if outcome is Outcome.DONE and not lacking:
                     return
                 await trio.sleep(0.3)
-        raise Violation(f"ranges lack replicas after {TIMEOUT_S} s")
+        raise Violation(f"ranges {lacking} lack replicas after {TIMEOUT_S} s")
 
     async def wait_healthy(self):
         """All hosts know the same ranges, each has three replicas, and no lock is left."""

@@ -51,9 +51,12 @@ class ClusterRequests:
         waits += [f"range {each.id} is on {each.hosts}" for each in groups if len(each.hosts) != 3]
         return [(each.id, each.key_range.start, sorted(each.hosts)) for each in groups], waits
 
-    async def under_replicated(self):
-        health = await self.cluster.host.health()
-        return health.incomplete_ranges + health.under_replicated + health.without_leader
+    async def number(self):
+        return self.cluster.status().host
+
+    async def lacking(self, lost):
+        """The ranges that are still on the host with that number, or on fewer than three."""
+        return [each.id for each in self.cluster.status().groups if lost in each.hosts or len(each.hosts) < 3]
 
     async def check(self, group):
         return await self.cluster.host.check_group(group, repair=False)
