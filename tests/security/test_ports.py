@@ -51,7 +51,6 @@ def hosts(tmp_path_factory, secret):
         first.start("--secret-file", secret.path, peers=started)
         first.http, first.redis = local
         (folder / "own.toml").write_text(f'[kv]\nhttp_token = "{OWN_TOKEN}"\nredis_password = "{PASSWORD}"')
-        pytest.importorskip("rocksdict")
         second.start("--secret-file", secret.path, "--config", folder / "own.toml", peers=started)
         until(lambda: all(map(is_ready, started)))
         yield started

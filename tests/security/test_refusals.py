@@ -13,6 +13,7 @@ from multiraft.kv.config import HttpAccess, ServeConfig
 from multiraft.kv.machines import open_machines
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import open_database
+from multiraft.runtime.rocksdb import require_rocksdb
 from tests.api.programs import Ledger
 from tests.cli.helpers import multiraft
 from tests.security.credentials import Secret
@@ -36,6 +37,8 @@ def run(capsys, *words):
 @pytest.mark.parametrize("listen", ["0.0.0.0:0", "[::]:0"])
 @pytest.mark.parametrize("kind", OPENERS)
 async def test_no_kind_of_host_starts_with_an_open_port(tmp_path, kind, listen):
+    if kind == "database":
+        require_rocksdb()
     fields = {"advertise": "127.0.0.1:0", "http": "127.0.0.1:0", "admin_token": TOKEN}
     with pytest.raises(ConfigError, match=r"^listen: .*multiraft secret new.*insecure"):
         async with OPENERS[kind](HostConfig(data_dir=tmp_path / "data", listen=listen, **fields)):
