@@ -132,7 +132,7 @@ def test_what_is_no_address_is_refused_at_once(address: Any) -> None:
     with pytest.raises(ConfigError) as caught:
         HostConfig(data_dir="a", listen=address)
     assert caught.value.field == "listen"
-    assert repr(address) in str(caught.value)
+    assert (repr(address) in str(caught.value)) == ("@" not in str(address)), "unless it may hold a password"
 
 
 @pytest.mark.parametrize(

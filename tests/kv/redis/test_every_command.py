@@ -7,8 +7,10 @@ import pytest
 import trio
 
 from multiraft import OutcomeUnknown, StorageFailed
+from multiraft.admin.tokens import NO_TOKENS
 from multiraft.kv.redis import multi, sandbox
 from multiraft.kv.redis.commands import COMMANDS
+from multiraft.kv.redis.login import Login
 from multiraft.kv.redis.session import Session
 from multiraft.kv.types.keys import version
 from multiraft.ranges import TransactionTooLarge
@@ -100,7 +102,7 @@ def test_the_tables_have_every_command():
 def test_no_command_starts_in_a_session_that_may_not_run_it(before, reply):
     session, started = session_after(*[before] * before[0].isupper())
     if reply == b"-NOAUTH":
-        session.server.password, session.allowed = "secret", before == "RESET"
+        session.login, session.allowed = Login("secret", NO_TOKENS, ""), before == "RESET"
         session.take(words(before))
         session.ready()
     elif before == "not ready":
