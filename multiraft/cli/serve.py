@@ -167,8 +167,8 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
 
     \b
       multiraft serve --listen 127.0.0.1:7001 --http 127.0.0.1:8001 --data-dir data
-      multiraft serve --join 10.0.0.1:7001 --listen 10.0.0.4:7001 --http 10.0.0.4:8001 --data-dir data \\
-        --secret-file /etc/multiraft/secret
+      multiraft serve --secret-file secret --listen 10.0.0.1:7001 --http 10.0.0.1:8001 --data-dir data
+      multiraft serve --config host.toml --join 10.0.0.1:7001
       multiraft serve --config host.toml
       multiraft serve --config host.toml --machines shop:Shop --groups 0
     """

@@ -85,7 +85,7 @@ async def test_addresses_that_cannot_be_listened_on(tmp_path: Path) -> None:
         taken = f"127.0.0.1:{busy.getsockname()[1]}"
         for listen in (taken, "no.such.host.invalid:7001", "192.0.2.1:7001"):
             with pytest.raises(AddressInUse, match=listen):
-                await opens(host_config(tmp_path, "a", listen=listen))
+                await opens(host_config(tmp_path, "a", listen=listen, insecure=True))
     await opens(host_config(tmp_path, "a"))  # none of them kept the folder
 
 

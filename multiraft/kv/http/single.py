@@ -114,7 +114,7 @@ class Singles:
         finally:
             self._clients.discard(client)
             client.finish()
-            del client._parser  # its callbacks form a cycle, which would keep the buffers of TLS
+            del client._stream, client._tls  # it is in cycles, which would keep the buffers of TLS
 
     def answered(self, client: _Client) -> None:
         """It has an answer to send."""
