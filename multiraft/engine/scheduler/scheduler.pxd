@@ -24,7 +24,8 @@ cdef int TURN, WINDOW
 
 @cython.final
 cdef class Scheduler(HostState):
-    cdef public double _thawed_at
+    cdef public double _thawed_at, _beaten_cpu_s
+    cdef public object _cpu_clock
     cdef public Applied _applied
     cdef public Applier _applier
     cdef public Attachments _attachments

@@ -113,7 +113,9 @@ class Scheduler(HostState):
         self._beat_timer = BeatTimer(now + interval_s, interval_s)
         """When beats are due: a tick may be late, they may not."""
         self._thawed_at = now
-        """When the beats were last late by an election timeout."""
+        """When this host had last been frozen for an election timeout."""
+        self._cpu_clock = environment.cpu_clock
+        self._beaten_cpu_s = self._cpu_clock()
         self._tick_after: tuple[int, int, int] | None = None
         """A tick is due; it is counted when what had arrived till then is handled."""
         self._still = False
@@ -321,7 +323,9 @@ class Scheduler(HostState):
     def _note_freeze(self, due_at: float, now: float) -> None:
         """Set `overdue_ms` for an election timeout, which lets the host read what its sockets hold."""
         timeout_s = self.config.election_ticks * self.config.tick_interval_s
-        if now > due_at + timeout_s:
+        cpu_before_s, self._beaten_cpu_s = self._beaten_cpu_s, self._cpu_clock()
+        # A host that computes is late too, but repeats would only add to its work.
+        if now - (self._beaten_cpu_s - cpu_before_s) > due_at + timeout_s:
             # A host whose every pass is that late would send the same writes back for ever.
             has_run = due_at > self._thawed_at + timeout_s
             self.overdue_ms = self.clocks.now_ms() - int(1000 * timeout_s) if has_run else 0
@@ -337,6 +341,7 @@ class Scheduler(HostState):
             self._beat_timer.heard(started)
             if self._beat_timer.due_at <= started:
                 self.slowness.woken(0.0)
+                self._note_freeze(started, started)
                 self._beat_timer.beaten(started)
                 self._pulses.beat()
         self.behind = self._is_behind(started)
