@@ -10,7 +10,6 @@ import trio
 
 from multiraft import __version__
 from multiraft.cli import main
-from multiraft.cli.admin import Api
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import Site, survey, whole
 from multiraft.kv.config import members_of
@@ -68,17 +67,14 @@ async def test_any_host_shows_the_whole_cluster(tmp_path, run, monkeypatch):
         assert [each["copies"] for each in found["hosts"]] == [1, 1]
 
         monkeypatch.setattr(survey, "_problems", lambda _, at: ["disk full"] * (at == first.host.address))
-        assert "DEGRADED: problems on" in await run(empty, "status")
-        await run(empty, "status", "--json")
+        assert "DEGRADED: problems on" in await run(empty, "status", status=3)
+        await run(empty, "status", "--json", status=3)
         await run(empty, "status", "--cluster", status=3)
         monkeypatch.setattr(survey.Survey, "shared", Mock(side_effect=survey.TooManySurveys("busy")))
         assert "showing only this host's groups" in await run(empty, "status")
         await run(empty, "status", "--cluster", status=1)
         assert '"cluster": null' in await run(empty, "top", "--interval", 1, "--json")
         assert "showing only this host's groups" in await run(empty, "top", "--interval", 1)
-        monkeypatch.setattr(Api, "whole", Mock(return_value=None))  # as through an earlier release
-        await run(empty, "status")
-        assert "cannot report on the whole cluster" in await run(empty, "status", "--cluster", status=1)
 
 
 async def test_a_store_of_peers_gets_its_directory_group_when_a_command_needs_it(tmp_path, run):

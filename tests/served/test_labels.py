@@ -135,6 +135,17 @@ def test_an_application_is_named_renamed_and_rolled_back(tmp_path):
     assert read_label(tmp_path / "b").application == ("mall", "shop")
 
 
+def test_another_factory_of_the_same_package_is_refused_unless_it_gives_the_former_name(tmp_path):
+    listen = f"127.0.0.1:{free_ports(1)[0]}"
+    with machines(tmp_path, listen=listen, application="app:Users") as cluster:
+        cluster.propose(b"a", b"")
+    refused(machines(tmp_path, listen=listen, application="app:Orders"), "add 'app:Users'")
+    assert read_label(tmp_path).application == ("app:Users",)
+    for names in (["app:People", "app:Users"], "app:People", "app:Users"):
+        with machines(tmp_path, listen=listen, application=names) as cluster:
+            assert cluster.query(b"a", b"a") == 1
+
+
 def test_a_factory_moves_to_another_package_and_back(tmp_path):
     claim_for_machines(tmp_path, "old:A", ["old:A"], has_started=True)
     with pytest.raises(ConfigError, match="--application old:"):

@@ -30,13 +30,10 @@ def check_start(own: Label, data_dir: str, restore: str | None) -> Label:
         found = read_label(data_dir) or own
     except ConfigError as error:
         raise ConfigError("data_dir", f"{error.reason}. {remedy}") from None
-    renamed = own.other_application(found)
-    if owner := own.other_layer(found) or (found.chosen and renamed):
+    if owner := own.other_layer(found) or own.other_application(found):
         raise ConfigError(
             "data_dir", f"{data_dir} belongs to another application. It has the data of {owner}. {remedy}"
         )
-    if renamed:
-        log.warning("taking the factory to be renamed", before=found.factories[0], now=own.factories[0])
     if found.restored is None and restore is None:
         found = attrs.evolve(found, restored=())
     return attrs.evolve(found, layer=own.layer, application=own.with_names_of(found).application)
