@@ -35,6 +35,7 @@ def parse():
         help="duration, or until SIGUSR1; each fault runs once at least",
     )
     add("--rate", type=positive, default=30, help="requests started per second")
+    add("--backlog", type=positive, default=float("inf"), help="requests in flight at which no more start")
     add("--hosts", type=int, default=4, choices=range(4, 13), help="number of hosts")
     add("--faults", nargs="+", default=[*FAULTS], choices=FAULTS, metavar="FAULT", help="faults to inject")
     add("--fault-seconds", type=positive, default=15, help="longest duration of a fault")

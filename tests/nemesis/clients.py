@@ -174,7 +174,7 @@ class Clients(Load):
         await self._use_lists(lists.if_missing, *self._lists(1, 1))
 
     async def lock(self):
-        if self._lockers == LOCKERS_MAX:
+        if self._lockers >= min(LOCKERS_MAX, self.backlog_max / 4):
             return
         keys = [b"list/locked/%d" % (trio.current_time() // LIST_S)]
         self._lockers += 1

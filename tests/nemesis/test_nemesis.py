@@ -16,8 +16,8 @@ from tests.sim.serializability import ListTransaction, check_lists
 
 
 def nemesis(folder, *arguments):
-    """With a low rate and a long wait for leaders, a busy machine causes no backlog or unknown outcome."""
-    options = ["--seconds=1", "--fault-seconds=5", "--leader-wait=100", "--rate=10"]
+    """With little load and a long wait for leaders, a busy machine causes no backlog or unknown outcome."""
+    options = ["--seconds=1", "--fault-seconds=5", "--leader-wait=100", "--rate=10", "--backlog=24"]
     return subprocess.run(
         [sys.executable, "-m", "tests.nemesis", *options, *arguments],
         cwd=Path(__file__).parents[2],
