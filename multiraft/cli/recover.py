@@ -64,29 +64,21 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
     if not every:
         print_group(api.post(f"groups/{group_id}/force-new", {}, timeout_s), api.place, as_json)
         return DONE
-    shares = api.get("health", "hosts")["hosts"]
-    for each in shares:
-        if each["silent_s"] is not None and each["silent_s"] < LOST_S:
-            raise HostRefused(
-                f"{api.place} has been unable to reach {each['address']} for only {each['silent_s']:.0f} s: "
-                f"run the command again after {LOST_S} s"
-            )
-    running = {each["address"] for each in shares if each["silent_s"] is None or each["refused"]}
-
-    heard = {each["address"] for each in shares if each["silent_s"] is None}
     own = api.get("status", "address", limit=0)["address"]
+    leaderless, (_, heard) = [row["id"] for row in api.groups() if row["leader"] is None], _reached(api)
+    if stuck := {each for each in leaderless if _is_stuck(_group(api, each), heard, own)}:
+        time.sleep(LOST_S)  # an ordinary election ends meanwhile
+    running, heard = _reached(api)  # after the wait: no group may be forced whose hosts have returned
     missing: dict[int, str] = {}
 
     def force(group_id: int) -> str | None:
         group = _group(api, group_id)
         if group is not None and not _has_lost_quorum(group, running, own):
-            if group_id in leaderless and _is_stuck(group, heard, own):
-                time.sleep(max(0, began + LOST_S - time.monotonic()))  # an ordinary election ends meanwhile
-                if (later := _group(api, group_id)) is not None and _is_stuck(later, heard, own):
-                    raise HostRefused(
-                        "it has no leader, although most of its hosts answer. Only if their replicas are "
-                        "damaged or gone, force it by its id"
-                    )
+            if group_id in stuck and _is_stuck(group, heard, own):
+                raise HostRefused(
+                    "it has no leader, although most of its hosts answer. Only if their replicas are "
+                    "damaged or gone, force it by its id"
+                )
             return None
         try:
             forced = api.post(f"groups/{group_id}/force-new", {}, timeout_s)
@@ -101,11 +93,23 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
                 click.echo(f"group {group_id} {keys}".rstrip() + f": {missing[group_id]}")
         return "recovered"
 
-    rows, began = api.groups(), time.monotonic()
-    leaderless = {row["id"] for row in rows if row["leader"] is None}
+    rows = api.groups()
     ids, stages = [row["id"] for row in rows], _stages(api, rows, is_alone=running <= {own})
     nothing = "no group has lost its quorum"
     return for_each(ids, force, as_json, nothing=nothing, more={"missing": missing}, stages=stages)
+
+
+def _reached(api: Api) -> tuple[set[str], set[str]]:
+    """The hosts that run, and those of them that this one hears."""
+    shares = api.get("health", "hosts")["hosts"]
+    for each in shares:
+        if each["silent_s"] is not None and each["silent_s"] < LOST_S:
+            raise HostRefused(
+                f"{api.place} has been unable to reach {each['address']} for only {each['silent_s']:.0f} s: "
+                f"run the command again after {LOST_S} s"
+            )
+    heard = {each["address"] for each in shares if each["silent_s"] is None}
+    return heard | {each["address"] for each in shares if each["refused"]}, heard
 
 
 def _group(api: Api, group_id: int) -> dict[str, Any] | None:
@@ -124,9 +128,11 @@ def _has_lost_quorum(group: dict[str, Any], running: set[str], own: str) -> bool
     return group["leader"] is None and 2 * sum(voters) <= len(voters)
 
 
-def _is_stuck(group: dict[str, Any], heard: set[str], own: str) -> bool:
+def _is_stuck(group: dict[str, Any] | None, heard: set[str], own: str) -> bool:
     """This host does not know of every replica that a running host has lost."""
-    return group["leader"] is None and not group["failed"] and not _has_lost_quorum(group, heard, own)
+    if group is None or group["leader"] is not None or group["failed"]:
+        return False
+    return not _has_lost_quorum(group, heard, own)
 
 
 def force_order(groups: Sequence[dict[str, Any]]) -> list[list[int]]:

@@ -7,6 +7,7 @@ import re
 import socket
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -340,6 +341,12 @@ async def test_all_groups_without_a_majority_go_on_alone(
         await a.create_group(9, members=members)  # b runs, and lacks its replica
         result = await run(capsys, a, "recover", "force-new", "--all", "--yes")
         assert (result.status, "group 9: it has no leader" in result.out) == (1, True)
+        await a.create_group(10, members=[Member(1, a.address), *gone])
+        everybody = {a.address, b.address, *(each.address for each in gone)}
+        returns = Mock(sleep=lambda _: monkeypatch.setattr(recover, "_reached", lambda _: (everybody,) * 2))
+        monkeypatch.setattr(recover, "time", returns)  # the lost hosts return while it waits for group 9
+        await run(capsys, a, "recover", "force-new", "--all", "--yes")
+        assert len(a.group(10).members) == 3
 
 
 @pytest.mark.slow
@@ -380,6 +387,9 @@ async def test_all_groups_are_backed_up_and_restored(
         result = await run(capsys, c, "restore", folder, "--partial")
         assert result.status == 1
         assert result.out.startswith("1 of 2 groups restored\n  group 5: "), result.out
+        await c.remove_group(6)
+        (folder / "5.snap").unlink()
+        assert (await run(capsys, c, "restore", folder, "--partial")).status == 3
         for group in (5, 6):  # where the copies are to be written
             (tmp_path / "blocked" / f"{group}.part").mkdir(parents=True)
         result = await run(capsys, b, "backup", tmp_path / "blocked")
