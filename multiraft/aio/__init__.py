@@ -33,6 +33,7 @@ from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.client import RemoteBackend, connected
 from multiraft.ranges.remote.client.hosts import DatabaseHosts
+from multiraft.ranges.transactions.transaction import must_be_awaited
 from multiraft.remote.messages import Ping
 from multiraft.remote.settings import Remote, configure
 
@@ -145,7 +146,13 @@ class Stream(AsyncProxy, Generic[R]):
 class Transaction(AsyncProxy, members.TransactionMembers):
     """A `multiraft.ranges.Transaction`."""
 
-    async def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+    def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        call = self._run(function, *args, **options)
+        if hasattr(function, "must_be_awaited"):
+            self._to_await.append(call)
+        return call
+
+    async def _run(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
         self._reads += 1
         result = await super()._call(function, *args, **options)
         self._reads -= 1  # not in `finally`: an interrupted read may still be running
@@ -155,6 +162,11 @@ class Transaction(AsyncProxy, members.TransactionMembers):
         """Return the result of a read-only function."""
         return cast("R", await self._call(self._target.query, function, key, *args))
 
+    @property
+    def _to_await(self) -> list[Any]:
+        return cast("list[Any]", self._target._to_await)
+
+    @must_be_awaited
     async def preview(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
         """Like `call`, but also return the result that the call will have."""
         return cast("R", await self._call(self._target.preview, function, key, *args))
@@ -264,7 +276,7 @@ class _ConnectedTransaction(Transaction):
         super().__init__(portal, target)
         self._loop = asyncio.get_running_loop()
 
-    async def _call(self, function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    async def _run(self, function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
         if asyncio.get_running_loop() is self._loop:
             return await function(*args, **options)
         return await asyncio.wrap_future(

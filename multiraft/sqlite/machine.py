@@ -15,7 +15,7 @@ from multiraft.database_errors import Abort
 from multiraft.interfaces import StateMachine
 from multiraft.runtime.library_version import OtherLibrary, library_of
 from multiraft.runtime.moment import Moment, Terms
-from multiraft.sqlite import rebuilds, uploads
+from multiraft.sqlite import notes, rebuilds, uploads
 from multiraft.sqlite.builds import own_build
 from multiraft.sqlite.call import FIRST, Again, Call, Modes
 from multiraft.sqlite.codes import SEARCH_INDEX, WRONG_SQL, code_of, is_search_mismatch
@@ -87,7 +87,7 @@ class SqliteMachine(StateMachine):
         return self.__file.applied_index
 
     def apply(self, entries: Sequence[Entry]) -> list[object]:
-        if self.__damage is not None:  # a query found it, and only a stopped replica is rebuilt
+        if self.__damage is not None:  # a query found it, and the replica is about to stop
             raise self.__damage
         results = []
         for entry in entries:
@@ -218,6 +218,8 @@ class SqliteMachine(StateMachine):
                 _begin(new, entry)
                 if not has_receipts:  # or a late repeat of an earlier write would be applied again
                     uploads.copy_receipts(db, new, has_terms=has_terms)
+                    if has_terms:
+                        notes.copy_digests(db, new)
                 _commit(new, entry, None)
                 db.limit_growth(None)
                 new.copy_to(db)
@@ -264,6 +266,7 @@ class SqliteMachine(StateMachine):
     def __note_damage(self, error: sqlite3.DatabaseError) -> None:
         if code_of(error) == sqlite3.SQLITE_CORRUPT:
             self.__damage = error
+            vars(error)["_multiraft_is_damage"] = True
 
     def sync(self) -> None:
         self.__file.sync()

@@ -27,3 +27,11 @@ def script_digests(db: Connection) -> dict[int, str]:
     """Of the scripts that have run, as far as they are known."""
     version = db.own("PRAGMA user_version")
     return dict(db.own_rows("SELECT id, data FROM multiraft_receipts WHERE id BETWEEN 1 AND ?", version))
+
+
+def copy_digests(old: Connection, new: Connection) -> None:
+    """An ordinary file has none, and is mostly a dump of the tenant that it replaces."""
+    version = new.own("PRAGMA user_version")
+    for number, digest in script_digests(old).items():
+        if number <= version:
+            note(new, number, digest)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import sqlite3
+from collections.abc import Iterable
+from itertools import islice
 from typing import Any, Final, cast
 
 from multiraft import cbor
@@ -13,6 +15,7 @@ from multiraft.runtime.moment import Terms
 from multiraft.sqlite import notes, uploads
 from multiraft.sqlite.connection import Connection
 from multiraft.sqlite.machine import SqliteMachine, terms_of
+from multiraft.sqlite.text import statements, tokens, without_marks
 from multiraft.sqlite.uploads import Load, Upload
 from multiraft.types import Entry
 
@@ -21,11 +24,9 @@ HELLO: Final = "multiraft.sqlite:Tenants"
 SCRIPTS: Final = "scripts"
 """A query for the tenant's version, and the digests of its scripts by their numbers."""
 ONLY_FOR_ITS_CALL: Final = re.compile(
-    r"""(?ix) \s* PRAGMA \s+ (?:main\.)? (
-        foreign_keys \s* [=(] \s* ['"]? (off|no|false|0)
-        | legacy_alter_table \s* [=(] \s* ['"]? (on|yes|true|1)
-    ) ['"]? \s* \)? [\s;]*"""
+    r"pragma (main \. )?(foreign_keys [=(] (off|no|false|0)|legacy_alter_table [=(] (on|yes|true|1))\b"
 )
+"""Matches the tokens of a statement."""
 
 
 class Tenants(SqliteMachine):
@@ -35,9 +36,15 @@ class Tenants(SqliteMachine):
 
     def check_proposal(self, data: bytes) -> None:
         match cbor.loads(data):
-            case ["batch", [[str(sql), _]]] if ONLY_FOR_ITS_CALL.fullmatch(sql):
-                raise Abort("this pragma holds only within its call: put it into a batch with the statements")
-            case ["batch", list()] | ["migrate", int(), str() | [bytes(), int()]]:
+            case ["batch", [[str(sql), _], *rest]] if "pragma" in sql.lower():
+                _check_not_only_pragmas(
+                    [sql, *(str(each[0]) for each in rest if each and type(each) is list)]
+                )
+                return
+            case ["migrate", int(), str(script)]:
+                _check_not_only_pragmas(statements(without_marks(script)))
+                return
+            case ["batch", list()] | ["migrate", int(), [bytes(), int()]]:
                 return
             case ["part", bytes(), int(), bytes(part)] if part:
                 return
@@ -49,9 +56,9 @@ class Tenants(SqliteMachine):
         self._check_range()
         ours = cast("Connection", db)
         match cbor.loads(entry.data):
-            case ["batch", statements]:
+            case ["batch", batch]:
                 ours.begin_batch()
-                return [_run(db, each) for each in statements]
+                return [_run(db, each) for each in batch]
             case ["migrate", version, script]:
                 return self._migrate(ours, version, script, terms_of(entry))
             case ["part", upload_id, offset, data]:
@@ -101,6 +108,20 @@ class Tenants(SqliteMachine):
         if terms:
             notes.note(db, version, notes.script_digest(script))
         return version
+
+
+def _check_not_only_pragmas(call: Iterable[str]) -> None:
+    """Raises: Abort if its author must have meant a setting to hold for later calls."""
+    has_setting = False
+    for statement in call:
+        words = " ".join(islice(tokens(without_marks(statement)), 6)).lower()
+        if words.strip("; ") and not words.startswith("pragma "):
+            return
+        has_setting |= bool(ONLY_FOR_ITS_CALL.match(words))
+    if has_setting:
+        raise Abort(
+            "this pragma holds only within its call: put the statements into the same batch or script"
+        )
 
 
 def _run(db: sqlite3.Connection, statement: Any) -> list[object]:

@@ -102,6 +102,27 @@ async def test_values_keep_their_types(db):
 
 
 @contract
+async def test_a_transaction_that_forgets_an_await_commits_nothing(db):
+    async def body(tx, name, *arguments):
+        tx.put(b"debit", b"1")
+        forgotten.append(getattr(tx, name)(*arguments))
+
+    forgotten, seen = [], await db.watch(b"a")
+    for call in [
+        ("add", b"a", 5),
+        ("insert", b"a", b""),
+        ("delete_range", b"a", None),
+        ("preview", add, b"a", 1),
+        ("preview_many", [(add, b"a", 1)]),
+        ("check", [seen]),
+    ] * (not isinstance(db, InThreads)):
+        with pytest.raises(RuntimeError, match="did not await"):
+            await db.transact(body, *call)
+        forgotten.pop().close()
+    assert await db.count() == 0
+
+
+@contract
 async def test_errors_keep_their_types(db):
     with pytest.raises(Abort) as aborted:
         await db.batch([(add, b"a", 5), (add, b"z", -5)])

@@ -3,6 +3,7 @@
 import json
 import os
 import resource
+import sqlite3
 import subprocess
 import sys
 from threading import Barrier
@@ -10,7 +11,7 @@ from threading import Barrier
 import pytest
 
 from docs.examples.tenants import MIGRATIONS, Tenant, migrate
-from multiraft import Abort, HostConfig, sync
+from multiraft import Abort, HostConfig, StateMachineFailed, sync
 from multiraft.cluster import ClusterConfig
 from multiraft.testing import check_cluster
 from tests.processes.launcher import serve_hosts
@@ -46,6 +47,28 @@ def test_check_cluster_passes_and_prints_nothing():
     program = "from tests.sqlite.test_cluster import simulate; simulate()"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_a_query_that_finds_damage_stops_its_replica(tmp_path):
+    config = ClusterConfig(host=HostConfig(data_dir=tmp_path, listen="127.0.0.1:0", drain_s=0))
+    with sync.open_cluster(config, Tenant) as cluster:
+        migrate(cluster, b"a")
+        cluster.propose_many([(b"a", order(f"{number:01000}")) for number in range(200)])
+    file = tmp_path / "sqlite/1.sqlite3"
+    file.write_bytes(file.read_bytes()[:-40_960] + b"\xff" * 40_960)
+    with sync.open_cluster(config, Tenant) as cluster:
+        assert cluster.host.group(1).status().failed is None
+        with pytest.raises(sqlite3.DatabaseError):
+            cluster.query(b"a", ["SELECT * FROM orders"])
+        assert "malformed" in str(cluster.host.group(1).status().failed)
+
+
+def test_a_host_without_a_cluster_refuses_the_machine(tmp_path):
+    with (
+        sync.open_host(HostConfig(data_dir=tmp_path, listen="127.0.0.1:0"), Tenant) as host,
+        pytest.raises(StateMachineFailed, match="Tenant needs open_cluster"),
+    ):
+        host.create_group(1)
 
 
 def test_a_slow_tenant_delays_no_other(tmp_path):

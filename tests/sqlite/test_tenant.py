@@ -365,8 +365,18 @@ def test_a_changed_list_of_scripts_is_refused(cluster):
     assert db.migrate([*changed, third]) == 3
 
 
+def test_a_load_of_its_dump_keeps_the_digests(cluster, tmp_path):
+    (db := shop(cluster)).dump(tmp_path / "dump")
+    db.migrate([*SCRIPTS, "CREATE TABLE third (v)"])
+    db.load(tmp_path / "dump")
+    with pytest.raises(Abort, match="script 2"):
+        db.migrate([SCRIPTS[0], "CREATE TABLE other (v)", SCRIPTS[1]])
+    assert db.migrate([*SCRIPTS, "CREATE TABLE other (v)"]) == 3
+
+
 def test_a_tenant_without_digests_gets_them_from_its_next_migration(cluster, tmp_path):
-    (db := shop(cluster)).load(write_file(tmp_path / "file"))
+    (db := Tenant(cluster, "acme")).create()
+    db.load(write_file(tmp_path / "file"))
     assert db.migrate([f"{SCRIPTS[0]} -- as the file had it"]) == 1
     with pytest.raises(Abort, match="script 1"):
         db.migrate(SCRIPTS)
@@ -382,8 +392,22 @@ def test_a_load_keeps_the_application_id_and_voids_earlier_keys(cluster, tmp_pat
         assert dumped.execute("PRAGMA application_id").fetchall() == [(-77,)]
 
 
-@pytest.mark.parametrize("pragma", ["PRAGMA foreign_keys=OFF;", "pragma legacy_alter_table(1)"])
+@pytest.mark.parametrize(
+    "pragma",
+    [
+        "PRAGMA foreign_keys=OFF;",
+        "pragma legacy_alter_table(1);",
+        "\ufeff-- why\r\nPRAGMA main.\"foreign_keys\" = 'no'; /* for now */",
+    ],
+)
 def test_a_pragma_that_would_end_with_its_call_is_refused(cluster, pragma):
-    with pytest.raises(Abort, match="only within its call"):
-        (db := shop(cluster)).execute(pragma)
+    db, other = shop(cluster), "PRAGMA defer_foreign_keys = ON;"
+    for call, argument in (
+        (db.execute, pragma),
+        (db.batch, [other, pragma]),
+        (db.migrate, [*SCRIPTS, pragma]),
+    ):
+        with pytest.raises(Abort, match="only within its call"):
+            call(argument)
     assert db.batch([pragma, "SELECT 1"])[1].rows == [(1,)]
+    assert db.migrate([*SCRIPTS, f"{pragma} CREATE TABLE third (v);", other]) == 4

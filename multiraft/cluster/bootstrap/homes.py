@@ -5,8 +5,8 @@ that others have joined since, it must not: it would deny keys of which it knows
 But the others go on dialing its old address, and their table says whose folder belongs there. So they tell
 whoever answers there with another one; and who begins alone listens for a moment first.
 
-Such a word only ever keeps back who has nothing yet. A host that has anything of its own goes on, though a
-lone one fails `/ready`: the word may come from hosts that were given up long ago, or told a wrong address.
+Such a word deletes nothing that was written: it may come from hosts that were given up long ago, or told a
+wrong address. A lone host with data of its own refuses requests, and a larger cluster goes on.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class Home:
             elif not await self._undo(reason):
                 self.misplaced = (
                     "another cluster knows this host by another data directory: mount the original, rejoin "
-                    "with an empty one, or remove the host from that cluster and restart it"
+                    "with an empty one, or stop that cluster or remove the host from it, and restart the host"
                 )
                 log.error(self.misplaced, cluster_of=by, data_dir=data_dir)
                 return cbor2.dumps("it has a cluster of its own")

@@ -80,7 +80,8 @@ class Node:
 
     def not_ready(self) -> str | None:
         """Why requests must be refused now, or None."""
-        return self._host.dismissed or self._starting or (self._peers.not_ready() if self._peers else None)
+        reason = self._host.dismissed or self._starting or (self._peers.not_ready() if self._peers else None)
+        return reason or (self.cluster.home.misplaced and self._misplaced())
 
     def identity(self) -> str:
         """Tells this cluster from others, for clients. Compare it with `failover.is_same_cluster`."""
@@ -96,7 +97,7 @@ class Node:
     def unhealthy(self) -> str | None:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""
         unreachable = self._peers.unreachable() if self._peers else None
-        return self.not_ready() or unreachable or self._misplaced() or self._unfit()
+        return self.not_ready() or unreachable or self._unfit()
 
     def _misplaced(self) -> str | None:
         """A lone host that should be in another cluster would deny its keys. A larger cluster goes on."""

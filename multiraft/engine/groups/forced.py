@@ -19,7 +19,7 @@ import attrs
 import cbor2
 
 from multiraft import cbor
-from multiraft.engine.groups.members import Membership
+from multiraft.engine.groups.members import Membership, random_id
 from multiraft.engine.groups.unions import without
 from multiraft.errors import MembershipRejected, SnapshotInvalid
 from multiraft.messages import ConfChange, Snapshot
@@ -27,6 +27,9 @@ from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 _MARK: Final = cbor2.dumps(["forced", 0, ""])[:8]
 """How the context begins: an array of three, and the word."""
+
+LOST_ENTRIES: Final = 1 << 36
+"""A log has grown by fewer entries than this since any of its snapshots: 20 years at 100 a second."""
 
 NOTHING_TAKEN: Final[Mapping[GroupId, KeyRange]] = MappingProxyType({})
 
@@ -108,5 +111,7 @@ def point_of(
             f"this cluster has no range for the keys in {path}, or for some of them. Restore a later "
             "file, or a backup in a new cluster"
         )
-    after = Forced(member, address).after(before, source.index)
-    return Snapshot(source.index, source.term, after.conf_state(), after.encode())
+    # Readers may hold indexes that the log reached after the file, or after an earlier restore of it.
+    index = source.index + LOST_ENTRIES + random_id() % (16 * LOST_ENTRIES)
+    after = Forced(member, address).after(before, index)
+    return Snapshot(index, source.term, after.conf_state(), after.encode())

@@ -368,6 +368,8 @@ class Registry:
         except Exception as error:
             self._guard.failed(group_id, FACTORY, error, "it has no replica on this host")
             raise StateMachineFailed(f"the machine factory failed: {shown(error)}") from error
+        if getattr(type(machine), "_multiraft_wants_moments", False):  # its errors would pass for results
+            raise StateMachineFailed(f"{type(machine).__name__} needs open_cluster, not open_host")
         if applied := self._guard.require(group_id, "applied_index", applied_of, machine):
             raise StateMachineFailed(
                 f"group {group_id} is not on this host, but its state machine has applied up to {applied}: "

@@ -13,7 +13,7 @@ from itertools import groupby, islice
 from multiraft.engine.groups.budget import HOST_LIMIT_REASON
 from multiraft.engine.groups.contract import hook_of
 from multiraft.engine.groups.group import Group
-from multiraft.engine.groups.guard import caught
+from multiraft.engine.groups.guard import caught, failure_in
 from multiraft.engine.groups.host_state import HostState
 from multiraft.engine.groups.members import UNDER_WAY
 from multiraft.engine.groups.proposals import LEADERSHIP_CHANGED, Waiter, listens
@@ -384,11 +384,13 @@ class Requests:
         def done(_: None, __: BaseException | None) -> None:
             del self._host.guard.queued[token]
             pending = self._host.pending_calls
-            for waiter, value, error in answers:
+            for at, (waiter, value, error) in enumerate(answers):
                 if error is None:
                     pending.resolve(waiter, value)
-                else:
-                    pending.fail(waiter, error)
+                    continue
+                pending.fail(waiter, error)
+                if hasattr(error, "_multiraft_is_damage"):  # only a stopped replica is rebuilt
+                    self._host.stop_group(queries[at][0], failure_in(queries[at][0].id, "query", error))
 
         self._host.guard.queued[token] = [group.id for group, _, _ in queries]
         if pooled:

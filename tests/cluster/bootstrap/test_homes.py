@@ -14,6 +14,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from multiraft import ConfigError
 from multiraft.cluster.bootstrap import homes
 from multiraft.config import HostConfig
 from multiraft.kv.config import members_of
@@ -69,9 +70,37 @@ async def test_what_somebody_wrote_to_stays(tmp_path: Path) -> None:
             async with open_kv(moved) as alone, open_kv(two, join=[one.listen]):
                 while not any(WAITS in line["event"] for line in lines):  # noqa: ASYNC110 - the other host calls
                     await trio.sleep(0.05)
-                assert await reads(alone, "own", "1")
-                assert (await ask(alone, "PUT", "kv/own")).status_code == 204
-                assert await says(alone, "ready", 503, "another cluster knows this host")
+                for path in ("ready", "kv/own"):
+                    assert await says(alone, path, 503, "another cluster knows this host")
+                assert (await ask(alone, "PUT", "kv/own")).status_code == 503
+        async with open_kv(moved) as alone:
+            assert await reads(alone, "own", "1")
+
+
+async def test_no_backup_is_restored_beside_the_running_cluster(tmp_path: Path) -> None:
+    """A service file has kept its `--restore`, and the volume is not mounted."""
+    with trio.fail_after(90):
+        one, two = await a_cluster(tmp_path)
+        async with open_kv(config(tmp_path / "own")) as alone:
+            await command("backup", tmp_path / "backup", "--host", alone.http)
+        with capture_logs() as lines:
+            async with open_kv(two, join=[one.listen]), trio.open_nursery() as nursery:
+                nursery.start_soon(open_kv(one, restore=str(tmp_path / "backup")).__aenter__)
+                while not (answers := [line["answer"] for line in lines if "answer" in line]):  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+                nursery.cancel_scope.cancel()
+        assert answers == ["it was started with an empty data directory and is waiting"]
+        assert not [*await trio.Path(one.data_dir).rglob("*.snap")]
+
+
+async def test_a_store_that_was_created_alone_refuses_more_peers(tmp_path: Path) -> None:
+    addresses = free_addresses(3)
+    own = config(tmp_path, listen=addresses[0])
+    async with open_kv(own):
+        pass
+    with pytest.raises(ConfigError, match="created with one host"):
+        async with open_kv(own, members=members_of(addresses)):
+            pass
 
 
 async def test_a_host_that_was_removed_serves_no_key(tmp_path: Path) -> None:

@@ -12,7 +12,15 @@ import httpx
 import pytest
 import trio
 
-from multiraft import ConfigError, Entry, HostConfig, MembershipRejected, StateMachine
+from multiraft import (
+    ConfigError,
+    EntriesCompacted,
+    Entry,
+    HostConfig,
+    MembershipRejected,
+    RangeChanged,
+    StateMachine,
+)
 from multiraft.cli import main
 from multiraft.cluster import Cluster, ClusterConfig, open_cluster
 from multiraft.cluster.routing.routes import BARRIER
@@ -85,6 +93,18 @@ async def test_a_new_cluster_begins_with_a_backup(tmp_path: Path, backup: Path) 
         with trio.fail_after(60):
             while await cluster.query(b"ann", "a", stale=True) != ["ann", "ann again"]:  # noqa: ASYNC110
                 await trio.sleep(0.05)
+
+
+async def test_no_reader_resumes_from_an_index_that_a_restore_has_lost(tmp_path: Path, backup: Path) -> None:
+    lost = []
+    for folder, restore in (("a", None), ("b", backup), ("c", backup)):
+        async with open_cluster(config(tmp_path / folder, restore), lambda _: Names()) as cluster:
+            for _ in range(10 + 5 * len(lost)):
+                await cluster.propose(b"ann", b"more")
+            for index in lost:
+                with pytest.raises((EntriesCompacted, RangeChanged)):
+                    await anext(cluster.entries(b"ann", after=index, group=1))
+            lost.append(cluster.host.group(1).applied)
 
 
 @pytest.mark.parametrize(

@@ -405,6 +405,19 @@ def test_a_host_that_stops_says_what_became_of_commands(tmp_path: Path) -> None:
         host.stop(timeout_s=30)
 
 
+def test_a_host_that_stops_tells_no_blocked_client_that_its_time_is_over(tmp_path: Path) -> None:
+    with redis_hosts(tmp_path) as (host,):
+        host.start()
+        wait_serving(host)
+        blocked, other = Client(host.redis_port), Client(host.redis_port)
+        blocked.send(packed(["BLPOP", "q", 0]) + packed(["PING"]))
+        while b"blocked_clients:1" not in other("INFO"):
+            time.sleep(0.01)
+        host.stop(timeout_s=30)
+        with pytest.raises(EOFError):
+            blocked.receive()
+
+
 def test_a_host_that_stops_breaks_no_command_off(tmp_path: Path) -> None:
     """Clients that send one command after the other find the end of their connection behind a reply."""
     answers = []
