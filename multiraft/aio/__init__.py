@@ -245,6 +245,7 @@ class Database(AsyncProxy, members.DatabaseMembers):
             while tx is not None:
                 try:
                     result, error = await body(Transaction(self._portal, tx), *args), None
+                    tx._check_awaited()  # here too, before a task that it has left can start
                 except Exception as raised:
                     result, error = None, raised
                 tx = await self._call(steps.report, result, error)

@@ -87,7 +87,7 @@ class SqliteMachine(StateMachine):
         return self.__file.applied_index
 
     def apply(self, entries: Sequence[Entry]) -> list[object]:
-        if self.__damage is not None:  # a query found it, and the replica is about to stop
+        if self.__damage is not None:  # a query found it, and only a stopped replica is rebuilt
             raise self.__damage
         results = []
         for entry in entries:

@@ -120,7 +120,8 @@ def _check_not_only_pragmas(call: Iterable[str]) -> None:
         has_setting |= bool(ONLY_FOR_ITS_CALL.match(words))
     if has_setting:
         raise Abort(
-            "this pragma holds only within its call: put the statements into the same batch or script"
+            "this pragma holds only within its call: put it into the batch or script that needs it. "
+            "In a list of scripts, keep its place with SELECT 1"
         )
 
 

@@ -3,6 +3,7 @@
 Every write checks its `watch` and applies once with an idempotency key. Add a new one to `writes`.
 """
 
+import asyncio
 from contextlib import ExitStack, suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -107,6 +108,11 @@ async def test_a_transaction_that_forgets_an_await_commits_nothing(db):
         tx.put(b"debit", b"1")
         forgotten.append(getattr(tx, name)(*arguments))
 
+    async def leaves_a_task(tx):
+        tx.put(b"debit", b"1")
+        forgotten.append(asyncio.create_task(tx.add(b"a", 5)))
+        await asyncio.sleep(0)
+
     forgotten, seen = [], await db.watch(b"a")
     for call in [
         ("add", b"a", 5),
@@ -119,6 +125,10 @@ async def test_a_transaction_that_forgets_an_await_commits_nothing(db):
         with pytest.raises(RuntimeError, match="did not await"):
             await db.transact(body, *call)
         forgotten.pop().close()
+    if isinstance(db, aio.Database):
+        with pytest.raises(RuntimeError, match="did not await"):
+            await db.transact(leaves_a_task)
+        await asyncio.gather(*forgotten, return_exceptions=True)
     assert await db.count() == 0
 
 

@@ -3,15 +3,15 @@
 import json
 import os
 import resource
-import sqlite3
 import subprocess
 import sys
+from contextlib import suppress
 from threading import Barrier
 
 import pytest
 
 from docs.examples.tenants import MIGRATIONS, Tenant, migrate
-from multiraft import Abort, HostConfig, StateMachineFailed, sync
+from multiraft import Abort, HostConfig, MultiraftError, StateMachineFailed, sync
 from multiraft.cluster import ClusterConfig
 from multiraft.testing import check_cluster
 from tests.processes.launcher import serve_hosts
@@ -49,18 +49,38 @@ def test_check_cluster_passes_and_prints_nothing():
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-def test_a_query_that_finds_damage_stops_its_replica(tmp_path):
-    config = ClusterConfig(host=HostConfig(data_dir=tmp_path, listen="127.0.0.1:0", drain_s=0))
-    with sync.open_cluster(config, Tenant) as cluster:
-        migrate(cluster, b"a")
-        cluster.propose_many([(b"a", order(f"{number:01000}")) for number in range(200)])
-    file = tmp_path / "sqlite/1.sqlite3"
-    file.write_bytes(file.read_bytes()[:-40_960] + b"\xff" * 40_960)
-    with sync.open_cluster(config, Tenant) as cluster:
-        assert cluster.host.group(1).status().failed is None
-        with pytest.raises(sqlite3.DatabaseError):
-            cluster.query(b"a", ["SELECT * FROM orders"])
-        assert "malformed" in str(cluster.host.group(1).status().failed)
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_query_that_finds_damage_stops_a_replica_that_can_be_rebuilt(tmp_path, count):
+    def start(host):
+        host.start("--machines", "docs.examples.tenants:Tenant", "--groups=0", peers=hosts)
+
+    def is_rebuilt():
+        with suppress(FileNotFoundError):
+            return b"\xff" * 4096 not in (data := file.read_bytes()) and len(data) > 200_000
+
+    with serve_hosts(tmp_path, count) as hosts:
+        for host in hosts:
+            start(host)
+        wait_ready(*hosts)
+        with sync.connect_cluster([host.http], direct=False) as cluster:
+            group = cluster.create_range(b"a", b"b")
+            migrate(cluster, b"a")
+            cluster.propose_many([(b"a", order(f"{number:01000}")) for number in range(200)])
+        host.stop()
+        file = host.data_dir / f"sqlite/{group}.sqlite3"
+        file.write_bytes(file.read_bytes()[:-40_960] + b"\xff" * 40_960)
+        start(host)
+        wait_ready(host)
+        with sync.connect_cluster([host.http], direct=False) as cluster:
+            with pytest.raises(MultiraftError, match="malformed"):
+                cluster.query(b"a", ["SELECT * FROM orders"], stale=True)
+            if count == 1:
+                assert cluster.query(b"a", ["SELECT min(id) FROM orders"]) == [[1]]
+                cluster.drop_range(b"a")
+            else:
+                cluster.create_range(b"b", b"c")  # the host must show that it can run a replica
+                migrate(cluster, b"b")
+                until(is_rebuilt)
 
 
 def test_a_host_without_a_cluster_refuses_the_machine(tmp_path):

@@ -6,13 +6,16 @@ But the others go on dialing its old address, and their table says whose folder 
 whoever answers there with another one; and who begins alone listens for a moment first.
 
 Such a word deletes nothing that was written: it may come from hosts that were given up long ago, or told a
-wrong address. A lone host with data of its own refuses requests, and a larger cluster goes on.
+wrong address. A lone host with data of its own stops, and a larger cluster goes on.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import islice
+from pathlib import Path
 from typing import Final
 
 import cbor2
@@ -24,7 +27,7 @@ from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.routing.router import Router
 from multiraft.engine.host.host import Host
-from multiraft.errors import HostClosed, MultiraftError
+from multiraft.errors import ConfigError, HostClosed, MultiraftError
 from multiraft.logs import get_logger
 from multiraft.types import GroupId
 
@@ -37,6 +40,13 @@ LISTEN_S: Final = 2.0
 """How long who begins alone listens first. No link waits for longer before it is tried again, so whoever runs
 and knows better has called by then."""
 
+MARK: Final = "misplaced"
+"""A file in the data directory."""
+
+MISPLACED: Final = (
+    "another cluster knows this host by another data directory: mount the original, or rejoin with an empty "
+    "one. To go on with this data, stop that cluster or remove the host from it"
+)
 STRANGE: Final = (
     "the joining host has groups of its own that do not belong to this cluster: start it with an empty data "
     "directory, or without --join to keep its data"
@@ -55,14 +65,33 @@ class Home:
         """This host was told whom to join, so it begins nothing."""
         self.taken = ""
         """Why this host begins nothing although it joins nobody. Empty: it may."""
-        self.misplaced: str | None = None
+        self._misplaced = ""
         """Why this host's data is not what clients expect at its address."""
+        self._is_misplaced = trio.Event()
+        self._mark = Path(host.config.data_dir, MARK)
         self._may_undo = False
         """This process started with an empty data directory, and created its groups alone."""
         host.answer(CALL, self._hear)
 
     def misplace(self, reason: str) -> None:
-        self.misplaced = reason
+        self._misplaced = reason
+        self._is_misplaced.set()
+
+    async def stop_if_misplaced(self, router: Router) -> None:
+        """A lone host would deny the keys of the cluster that it should be in. Raises: ConfigError."""
+        await self._is_misplaced.wait()
+        groups = islice(self._host.groups.values(), 1)
+        if len(router.table.hosts) <= 1 and all(len(each.members) <= 1 for each in groups):
+            with suppress(OSError):
+                self._mark.touch()  # not in a thread, as the host would serve meanwhile
+            raise ConfigError("data_dir", self._misplaced)
+
+    async def listen_again(self) -> None:
+        """Before a host serves again that stopped for being misplaced: a service manager restarts it."""
+        if os.path.exists(self._mark):  # noqa: ASYNC240 - once, and the simulator has no threads
+            await trio.sleep(LISTEN_S + ANSWER_S)
+            with suppress(OSError):
+                self._mark.unlink()
 
     async def _hear(self, body: bytes) -> bytes:
         """Another host's table has another data folder at this address. Returns what becomes of that."""
@@ -81,11 +110,9 @@ class Home:
             if not self._host.groups:
                 self.taken = reason
             elif not await self._undo(reason):
-                self.misplaced = (
-                    "another cluster knows this host by another data directory: mount the original, rejoin "
-                    "with an empty one, or stop that cluster or remove the host from it, and restart the host"
-                )
-                log.error(self.misplaced, cluster_of=by, data_dir=data_dir)
+                if not self._misplaced:
+                    log.error(MISPLACED, cluster_of=by, data_dir=data_dir)
+                self.misplace(MISPLACED)
                 return cbor2.dumps("it has a cluster of its own")
             log.error(reason)
             self._told.set()
@@ -134,14 +161,14 @@ def belongs(router: Router, id_: int, address: str, groups: Sequence[tuple[Group
 
 
 async def tell_strangers(router: Router) -> None:
-    """Tell hosts that answer where the table has others, each once."""
+    """Tell hosts that answer where the table has others. Again and again, as they may restart."""
     host, told = router.host, set[tuple[str, int]]()
     while True:
         hosts = [*router.table.hosts.values()]
         known = {each.id for each in hosts} | {host.id}
         for row in hosts:
             found = host.met(row.address)
-            if not row.id or not found or found in known or (row.address, found) in told:
+            if not row.id or not found or found in known:
                 continue
             with trio.move_on_after(ANSWER_S):
                 try:
@@ -151,6 +178,8 @@ async def tell_strangers(router: Router) -> None:
                     return
                 except MultiraftError:
                     continue  # its link broke
+                if (row.address, found) in told:
+                    continue
                 told.add((row.address, found))
                 log.warning(
                     "a host came back with a different data directory",

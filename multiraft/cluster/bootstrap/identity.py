@@ -172,7 +172,9 @@ async def compare(host: Host, join: Sequence[str], tell: Callable[[str], None]) 
                     if other != own:
                         said = FORCED if await _was_forced(host, address) else OTHER
                         log.error(said, join=address, data_dir=host.config.data_dir)
-                        tell(said)
+                        directory = host.groups.get(DIRECTORY)
+                        if directory is None or other not in directory.meta.former:  # or that host is stale
+                            tell(said)
                     left.remove(address)
         await trio.sleep(AGAIN_S)
 

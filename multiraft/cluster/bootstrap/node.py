@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -80,8 +79,7 @@ class Node:
 
     def not_ready(self) -> str | None:
         """Why requests must be refused now, or None."""
-        reason = self._host.dismissed or self._starting or (self._peers.not_ready() if self._peers else None)
-        return reason or (self.cluster.home.misplaced and self._misplaced())
+        return self._host.dismissed or self._starting or (self._peers.not_ready() if self._peers else None)
 
     def identity(self) -> str:
         """Tells this cluster from others, for clients. Compare it with `failover.is_same_cluster`."""
@@ -98,13 +96,6 @@ class Node:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""
         unreachable = self._peers.unreachable() if self._peers else None
         return self.not_ready() or unreachable or self._unfit()
-
-    def _misplaced(self) -> str | None:
-        """A lone host that should be in another cluster would deny its keys. A larger cluster goes on."""
-        is_alone = len(self.cluster.router.table.hosts) <= 1 and all(
-            len(each.members) <= 1 for each in islice(self._host.groups.values(), 1)
-        )
-        return self.cluster.home.misplaced if is_alone else None
 
     def watch_fitness(self, unfit: Callable[[], str | None]) -> None:
         """For the database: a further reason for `unhealthy`."""
@@ -158,6 +149,7 @@ class Node:
                 nursery.start_soon(
                     compare, host, join if restarted or not peers else (), cluster.home.misplace
                 )
+                nursery.start_soon(cluster.home.stop_if_misplaced, cluster.router)
                 nursery.start_soon(tell_strangers, cluster.router)
                 nursery.start_soon(tell_of_removal, host)
                 nursery.start_soon(watch_outages, cluster.router, host.upper.engine.admission)
@@ -167,6 +159,7 @@ class Node:
                         await trio.sleep(POLL_S)
                 if peers:
                     await peers.joined(self._report)
+            await cluster.home.listen_again()
             if config.restore is not None:
                 await self._check_origin(config.restore)
             if peers:

@@ -200,9 +200,9 @@ class Directory(StateMachine):
         elif name == "restored":
             table.allocate((KeyRange(*each) for each in arguments[0]), arguments[1], explicit=False)
         elif name == "create":
-            group, start, end, hosts = arguments
+            group, start, end, hosts, *last_index = arguments
             self.changed.add(group)
-            return table.create(group, KeyRange(start, end), hosts)
+            return table.create(group, KeyRange(start, end), hosts, *last_index)
         elif name == "drop":
             group, start, end, *last_index = arguments
             self.changed.update(table.drop(group, KeyRange(start, end), *last_index))

@@ -474,7 +474,7 @@ class Table:
             for keys in taken:
                 self.allocation.occupy(keys)
 
-    def create(self, id_: GroupId, keys: KeyRange, hosts: Sequence[int]) -> GroupId:
+    def create(self, id_: GroupId, keys: KeyRange, hosts: Sequence[int], last_index: Index = 0) -> GroupId:
         """Add a range, or return the one that has exactly these keys. Raises: Refusal."""
         same = self.find(keys.start)
         if same is not None and same.key_range == keys and not self._has_lost_keys(same):
@@ -497,6 +497,7 @@ class Table:
             hint = "" if self.allocation else '; create the cluster with --groups 0 or ranges="explicit"'
             raise Refusal(f"the range overlaps {named}{hint}")
         self.allocation.created.add(id_)
+        self.allocation.last_index = max(self.allocation.last_index, last_index)
         if self.allocation.last_index:
             self.allocation.starts[id_] = self.allocation.last_index
         self._put(GroupRow(id_, keys, (0, 0), tuple(sorted(members, key=lambda each: each.id)), tuple(hosts)))

@@ -71,6 +71,11 @@ class Forced:
         )
 
 
+def skipped_entries(random: int) -> int:
+    """Readers may hold indexes that a log reached after its backup, or after an earlier restore of that."""
+    return LOST_ENTRIES + random % (16 * LOST_ENTRIES)
+
+
 def point_of(
     source: Snapshot,
     path: str,
@@ -111,7 +116,6 @@ def point_of(
             f"this cluster has no range for the keys in {path}, or for some of them. Restore a later "
             "file, or a backup in a new cluster"
         )
-    # Readers may hold indexes that the log reached after the file, or after an earlier restore of it.
-    index = source.index + LOST_ENTRIES + random_id() % (16 * LOST_ENTRIES)
+    index = source.index + skipped_entries(random_id())
     after = Forced(member, address).after(before, index)
     return Snapshot(index, source.term, after.conf_state(), after.encode())

@@ -389,8 +389,9 @@ class Requests:
                     pending.resolve(waiter, value)
                     continue
                 pending.fail(waiter, error)
-                if hasattr(error, "_multiraft_is_damage"):  # only a stopped replica is rebuilt
-                    self._host.stop_group(queries[at][0], failure_in(queries[at][0].id, "query", error))
+                # Only a stopped replica is rebuilt. The only one stays readable, so that rows can be saved.
+                if hasattr(error, "_multiraft_is_damage") and (damaged := queries[at][0]).routes:
+                    self._host.stop_group(damaged, failure_in(damaged.id, "query", error))
 
         self._host.guard.queued[token] = [group.id for group, _, _ in queries]
         if pooled:

@@ -66,13 +66,13 @@ async def test_what_somebody_wrote_to_stays(tmp_path: Path) -> None:
         async with open_kv(own) as alone:
             assert (await ask(alone, "PUT", "kv/own")).status_code == 204
         moved = attrs.evolve(own, listen=one.listen)
-        with capture_logs() as lines:
-            async with open_kv(moved) as alone, open_kv(two, join=[one.listen]):
-                while not any(WAITS in line["event"] for line in lines):  # noqa: ASYNC110 - the other host calls
-                    await trio.sleep(0.05)
-                for path in ("ready", "kv/own"):
-                    assert await says(alone, path, 503, "another cluster knows this host")
-                assert (await ask(alone, "PUT", "kv/own")).status_code == 503
+        async with open_kv(two, join=[one.listen]):
+            for has_served in (starts := [[], []]):
+                with pytest.raises(ConfigError, match="another cluster knows this host"):  # noqa: PT012
+                    async with open_kv(moved):
+                        has_served.append(True)
+                        await trio.sleep_forever()
+            assert not starts[1]
         async with open_kv(moved) as alone:
             assert await reads(alone, "own", "1")
 

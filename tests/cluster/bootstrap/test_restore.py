@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
+import attrs
 import httpx
 import pytest
 import trio
@@ -105,6 +106,21 @@ async def test_no_reader_resumes_from_an_index_that_a_restore_has_lost(tmp_path:
                 with pytest.raises((EntriesCompacted, RangeChanged)):
                     await anext(cluster.entries(b"ann", after=index, group=1))
             lost.append(cluster.host.group(1).applied)
+
+
+async def test_nor_in_a_range_that_was_created_after_the_backup(tmp_path: Path) -> None:
+    explicit = attrs.evolve(config(tmp_path / "a"), boundaries=[], ranges="explicit")
+    async with open_cluster(explicit, lambda _: Names()) as cluster:
+        await cluster.create_range(b"a", b"b")
+        assert await save(cluster, tmp_path / "backup") == 0
+        group = await cluster.create_range(b"k", b"l")
+        await cluster.propose(b"kim", b"lost")
+        lost = cluster.host.group(group).applied
+    async with open_cluster(config(tmp_path / "b", tmp_path / "backup"), lambda _: Names()) as cluster:
+        await cluster.create_range(b"k", b"l")
+        await cluster.propose_many([(b"kim", b"new")] * 10)
+        with pytest.raises(RangeChanged, match="dropped"):
+            await anext(cluster.entries(b"kim", after=lost))
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,7 @@ def first_host_is_back_before_the_others(lab: Lab) -> str:
 
 @mishap()
 def another_store_at_the_address(lab: Lab) -> str:
-    """A store of its own moves to the address of a dead host. Right: both go on, and name each other."""
+    """A store of its own moves to the address of a dead host. Right: it stops, and keeps its keys."""
     hosts = joined(lab)
     first, *others = hosts
     (own,) = lab.hosts(1, "own")
@@ -90,15 +90,13 @@ def another_store_at_the_address(lab: Lab) -> str:
     own.put("own", b"1")
     own.stop()
     first.kill()
-    own.listen = first.listen
+    address, own.listen = own.listen, first.listen
     own.start()
-    until(
-        lambda: "knows this host by another data directory" in own.log,
-        60,
-        "it says nothing",
-    )
+    if not own.child.wait() or "knows this host by another data directory" not in own.child.said():
+        raise Wrong(f"it does not say what is wrong: {own.child.said(3)}")
+    own.listen = address
+    own.start()
     until(lambda: own.get("own") == b"1", 60, lambda: f"it lost its keys: {own.ask('GET', '/kv/own')}")
-    own.put("own", b"2")
     for host in others:
         serves(host)
     until(
@@ -106,7 +104,7 @@ def another_store_at_the_address(lab: Lab) -> str:
         60,
         "the cluster does not say who is there",
     )
-    return "both serve their own keys, and their logs say what is wrong"
+    return "it stopped, and serves its own keys at its own address"
 
 
 @mishap()
