@@ -155,6 +155,9 @@ class Connection:
         self.more = self._parser.more
         return words
 
+    def peek_key(self) -> bytes:
+        return self._parser.peek_key()
+
     def incomplete_bytes(self) -> int:
         return self._parser.pending_bytes() + self.session.queued_bytes()
 

@@ -29,6 +29,9 @@ _match_get_or_set: Final = re.compile(
     rb"(?(1)\$([0-9]{1,3})\r\n([^\r]{0,999}+)\r\n)"
 ).match
 """A fast path for the most common commands. A match counts only if its lengths are right."""
+_match_second_word: Final = re.compile(
+    rb"\*[0-9]{1,9}\r\n\$[0-9]{1,2}\r\n\w{1,99}\r\n\$([0-9]{1,3})\r\n"
+).match
 _LENGTHS: Final = [b"%d" % length for length in range(1000)]
 _INLINE: Final = re.compile(rb"""\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s"']\S*))(?=\s|$)""")
 _ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)")
@@ -121,6 +124,11 @@ class RequestParser:
             return words
         self._count, self._size = count, size
         return None
+
+    def peek_key(self) -> bytes:
+        """Between two commands: what is probably the first key of the next one. Empty if it has not come."""
+        head = _match_second_word(self._data, self._offset) if self.more else None
+        return b"" if head is None else self._data[head.end() : head.end() + int(head[1])]
 
     def _inline(self) -> list[bytes] | None:
         data, offset = self._data, self._offset

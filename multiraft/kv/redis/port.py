@@ -316,6 +316,8 @@ class Port:
             if words is None:
                 break
             sets = session.open_sets
+            if not session.open:
+                session.next_key = client.peek_key() if client.more else b""
             if words:
                 client.held = None if session.take(words) else words
             if client.held is not None or not client.more:

@@ -21,13 +21,13 @@ class Postponed:
     until the earlier ones have ended, and then form one atomic batch, in which nobody can see another order.
     """
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, *, is_due: bool) -> None:
         self._session = session
         self.replies: list[Planned] = []
         """In order. Each has its plan as its `request`."""
         self.sets = 0
         """How many are plain SETs, whose replies need no room, until the first of all starts."""
-        self.is_due = False
+        self.is_due = is_due
         """All earlier commands have ended, and these have not started."""
         self.is_in_doubt = False
         """An earlier write has an unknown outcome, so these could overtake it."""

@@ -9,7 +9,7 @@ cdef class Session:
     cdef public int64_t open, open_sets, reply_bytes, _expected_bytes, _sent_bytes, subscription_bytes
     cdef public int64_t wanted_bytes
     cdef public set deferred
-    cdef public bytes _first_key, _start_key, _end_key
+    cdef public bytes _first_key, _start_key, _end_key, next_key
     cdef public object large_reply, _postponed, _scope, login
     cdef public object server, number, address, _has_hung_up, _pipeline, wake, name, replies, total
     cdef public object _repeating, _multi, _selection, _watched, blocked, subscriptions

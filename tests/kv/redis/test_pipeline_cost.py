@@ -28,5 +28,5 @@ async def test_a_pipeline_of_sets_is_one_entry_per_range_on_a_busy_host(tmp_path
                 if (replies := replies + data).count(b"\n") == len(keys):
                     break
         assert replies == b"+OK\r\n" * len(keys)
-        # Writes of one entry share their version. The first command does not wait for the others.
-        assert len({(key[0], (await served.db.watch(key)).version) for key in keys[1:]}) == 16
+        # Writes of one entry share their version.
+        assert len({(key[0], (await served.db.watch(key)).version) for key in keys}) == 16

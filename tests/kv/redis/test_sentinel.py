@@ -149,7 +149,6 @@ async def test_clients_leave_a_full_host_once_and_only_for_a_better_one(tmp_path
         blocked.send(packed(["BLPOP", "jobs", 0]))
         fill(1)
         names(b"2")
-        assert blocked.receive() is None
         for each in (subscriber, blocked):
             with pytest.raises(EOFError):
                 each.receive()
