@@ -80,8 +80,10 @@ class Home:
     async def stop_if_misplaced(self, router: Router) -> None:
         """A lone host would deny the keys of the cluster that it should be in. Raises: ConfigError."""
         await self._is_misplaced.wait()
-        groups = islice(self._host.groups.values(), 1)
-        if len(router.table.hosts) <= 1 and all(len(each.members) <= 1 for each in groups):
+        groups = self._host.groups
+        # Removed members count, so that no stale host stops a forced one. Restored ranges have some too.
+        first = [groups[DIRECTORY]] if DIRECTORY in groups else islice(groups.values(), 1)
+        if len(router.table.hosts) <= 1 and all(len(each.members) <= 1 for each in first):
             with suppress(OSError):
                 self._mark.touch()  # not in a thread, as the host would serve meanwhile
             raise ConfigError("data_dir", self._misplaced)
@@ -89,7 +91,7 @@ class Home:
     async def listen_again(self) -> None:
         """Before a host serves again that stopped for being misplaced: a service manager restarts it."""
         if os.path.exists(self._mark):  # noqa: ASYNC240 - once, and the simulator has no threads
-            await trio.sleep(LISTEN_S + ANSWER_S)
+            await trio.sleep(LOOK_S + ANSWER_S)
             with suppress(OSError):
                 self._mark.unlink()
 

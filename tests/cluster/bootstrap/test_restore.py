@@ -27,6 +27,7 @@ from multiraft.cluster import Cluster, ClusterConfig, open_cluster
 from multiraft.cluster.routing.routes import BARRIER
 from multiraft.engine.groups.host_state import as_keeper
 from multiraft.kv.serve import open_kv
+from tests.kv.hosts import free_addresses
 from tests.processes.joined import command, processes, until, write
 from tests.processes.launcher import ServeHost
 from tests.processes.test_splits import Shelves
@@ -94,6 +95,25 @@ async def test_a_new_cluster_begins_with_a_backup(tmp_path: Path, backup: Path) 
         with trio.fail_after(60):
             while await cluster.query(b"ann", "a", stale=True) != ["ann", "ann again"]:  # noqa: ASYNC110
                 await trio.sleep(0.05)
+
+
+async def test_a_restored_host_stops_when_the_old_cluster_returns(tmp_path: Path, backup: Path) -> None:
+    def at(address: str, settings: ClusterConfig) -> ClusterConfig:
+        return attrs.evolve(settings, host=attrs.evolve(settings.host, listen=address))
+
+    first, second = free_addresses(2)
+    other = at(second, config(tmp_path / "other", join=[first]))
+    async with (
+        open_cluster(at(first, config(tmp_path / "old")), lambda _: Names()),
+        open_cluster(other, lambda _: Names()),
+    ):
+        pass
+    with trio.fail_after(60), pytest.raises(ConfigError, match="another cluster knows this host"):
+        async with (
+            open_cluster(at(first, config(tmp_path / "b", backup)), lambda _: Names()),
+            open_cluster(other, lambda _: Names()),
+        ):
+            await trio.sleep_forever()
 
 
 async def test_no_reader_resumes_from_an_index_that_a_restore_has_lost(tmp_path: Path, backup: Path) -> None:
