@@ -29,14 +29,14 @@ SOURCE = Snapshot(9, 2, BEFORE.conf_state(), BEFORE.encode())
 def test_forcing_and_restoring_change_nothing_but_the_members(member):
     removed = {id_: attrs.evolve(each, role=Role.REMOVED) for id_, each in BEFORE.members.items()}
     if member == 11:
-        after, unions = Forced(11, "new:1").after(BEFORE, 9), (Union(2, 8, 88, 1, (11,)),)
+        index, after, unions = 9, Forced(11, "new:1").after(BEFORE, 9), (Union(2, 8, 88, 1, (11,)),)
     else:
         point = point_of(SOURCE, "file", 50, "new:1")
-        assert (point.index, point.term, point.conf_state.voters) == (9, 2, (50,))
-        after, unions = Membership.decode(point.data), ()
+        assert (point.index > 1 << 36, point.term, point.conf_state.voters) == (True, 2, (50,))
+        index, after, unions = point.index, Membership.decode(point.data), ()
     members = removed | {member: Member(member, "new:1")}
-    assert after == attrs.evolve(BEFORE, members=members, version=9, unions=unions)
-    assert after.added == 9
+    assert after == attrs.evolve(BEFORE, members=members, version=index, unions=unions)
+    assert after.added == index
 
 
 @pytest.mark.parametrize("member", BEFORE.members)

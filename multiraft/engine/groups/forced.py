@@ -21,15 +21,13 @@ import cbor2
 from multiraft import cbor
 from multiraft.engine.groups.members import Membership, random_id
 from multiraft.engine.groups.unions import without
+from multiraft.entries import skipped_entries
 from multiraft.errors import MembershipRejected, SnapshotInvalid
 from multiraft.messages import ConfChange, Snapshot
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 _MARK: Final = cbor2.dumps(["forced", 0, ""])[:8]
 """How the context begins: an array of three, and the word."""
-
-LOST_ENTRIES: Final = 1 << 36
-"""A log has grown by fewer entries than this since any of its snapshots: 20 years at 100 a second."""
 
 NOTHING_TAKEN: Final[Mapping[GroupId, KeyRange]] = MappingProxyType({})
 
@@ -69,11 +67,6 @@ class Forced:
             spent=before.spent,
             sealed=before.sealed,
         )
-
-
-def skipped_entries(random: int) -> int:
-    """Readers may hold indexes that a log reached after its backup, or after an earlier restore of that."""
-    return LOST_ENTRIES + random % (16 * LOST_ENTRIES)
 
 
 def point_of(
