@@ -102,9 +102,9 @@ def test_another_application_is_kept_out_of_a_data_directory(tmp_path):
         host.kill()
         assert host.start(*ORDERED).wait(60) == 2
         assert "machines from 'tests', not 'docs'" in host.log
-        with sync.connect_cluster(
-            start_all([host], "--machines", "tests.served.machines:SlowWhenMany")
-        ) as cluster:
+        renamed = "--machines", "tests.served.machines:SlowWhenMany"
+        assert host.start(*renamed).wait(60) == 2
+        with sync.connect_cluster(start_all([host], *renamed, "--application", TALLY[1])) as cluster:
             assert cluster.query(b"a", b"a") == 1
 
 

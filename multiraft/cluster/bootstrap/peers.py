@@ -27,7 +27,6 @@ from multiraft.cluster.model.partition import FIRST_GROUP, Ranges
 from multiraft.cluster.model.site import Site
 from multiraft.config import HostConfig
 from multiraft.counts import count
-from multiraft.engine.groups.group import Group
 from multiraft.errors import ConfigError, HostClosed, MemberForgotten, MultiraftError
 from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
@@ -42,10 +41,6 @@ EMPTY: Final = "start this host with an empty data directory and --join ADDRESS 
 OTHER_RANGES: Final = (
     "this store has different range boundaries. Use the --groups, --sample or `boundaries` that it was "
     "created with; a host with an empty data directory needs only --join ADDRESS"
-)
-CREATED_ALONE: Final = (
-    "this store was created with one host, and a longer list adds none. Start it without --peers, and the "
-    "other hosts with --join"
 )
 
 log = get_logger("multiraft.kv")
@@ -72,11 +67,6 @@ class PeersConfig:
         if restore is not None and (self.join is not False or len(self.members) > 1):
             reason = "restore on one host without --peers or --join, then start the others with --join"
             raise ConfigError("restore", reason)
-
-
-def _was_always_alone(group: Group | None) -> bool:
-    """A forced group is alone too, but lists the members that it has lost."""
-    return group is not None and len(group.membership.members) == 1 and not group.membership.spent
 
 
 class Peers:
@@ -147,8 +137,6 @@ class Peers:
             if first is not None and first.failed is None and len(first.members) == 1:
                 with trio.move_on_after(CONFIRM_S):  # so that the very first request is served
                     await self._confirm()
-        elif self._creates and _was_always_alone(host.groups.get(FIRST_GROUP)):
-            raise ConfigError("peers", CREATED_ALONE)
         elif self._creates and any(group not in host.groups for group in self._to_create):
             host.own_member(self._members)
 

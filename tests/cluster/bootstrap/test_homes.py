@@ -93,16 +93,6 @@ async def test_no_backup_is_restored_beside_the_running_cluster(tmp_path: Path) 
         assert not [*await trio.Path(one.data_dir).rglob("*.snap")]
 
 
-async def test_a_store_that_was_created_alone_refuses_more_peers(tmp_path: Path) -> None:
-    addresses = free_addresses(3)
-    own = config(tmp_path, listen=addresses[0])
-    async with open_kv(own):
-        pass
-    with pytest.raises(ConfigError, match="created with one host"):
-        async with open_kv(own, members=members_of(addresses)):
-            pass
-
-
 async def test_a_host_that_was_removed_serves_no_key(tmp_path: Path) -> None:
     """Its table stays as it was. It would find the keys for a while, and then fail without a reason."""
     one, two = (config(tmp_path / str(n)) for n in range(2))
