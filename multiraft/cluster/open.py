@@ -113,6 +113,7 @@ async def open_node(
     opener = open_host if own_http else partial(open_with, install=serve)
     async with opener(config.host, machines, wrap=wrap) as host:
         node = nodes[0] if nodes else node_of(host)
+        node.cluster.home.use_disk()
         await library.check_change(node.cluster.router)
         async with node.running(), _labelling(node), trio.open_nursery() as nursery:
             if kind == PROGRAM:

@@ -5,6 +5,7 @@ import pytest
 import trio
 
 from multiraft import HostUnreachable, MultiraftError
+from multiraft.cluster.bootstrap.homes import Home
 from multiraft.engine.groups.later import Later
 from multiraft.engine.groups.waiters import TaskWaiter
 from multiraft.messages import JoinRequest, Lane, Pulse
@@ -62,7 +63,8 @@ async def test_no_call_reaches_the_wrong_host_and_the_cluster_recovers(fleet):
     assert [await host.server.add(b"k") for host in hosts] == [1, 2, 3]
 
 
-async def other_cluster(fleet):
+async def other_cluster(fleet, monkeypatch):
+    monkeypatch.setattr(Home, "misplace", lambda *_: None)  # it goes on, like a host of a larger cluster
     other = DatabaseProcess(fleet, 3)
     other.wall_clock, other.config = fleet, attrs.evolve(fleet.hosts[0].config, listen=other.address)
     fleet.network.add(other)
@@ -72,8 +74,8 @@ async def other_cluster(fleet):
 
 
 @simulated
-async def test_a_moved_host_does_not_register_with_another_cluster(fleet):
-    hosts = a, b, other = *await fleet.start(2), await other_cluster(fleet)
+async def test_a_moved_host_does_not_register_with_another_cluster(fleet, monkeypatch):
+    hosts = a, b, other = *await fleet.start(2), await other_cluster(fleet, monkeypatch)
     for host in hosts:
         host.stop(power_lost=False)
     fleet.network.move({a.address: other, "h1:2": a, "h2:2": b})
@@ -85,11 +87,11 @@ async def test_a_moved_host_does_not_register_with_another_cluster(fleet):
 
 @pytest.mark.parametrize("has_link", [True, False])
 @simulated
-async def test_another_cluster_at_a_reused_address_gets_no_request(fleet, has_link):
+async def test_another_cluster_at_a_reused_address_gets_no_request(fleet, monkeypatch, has_link):
     a, b = await fleet.start(2)
     await fleet.place(1, b)
     await a.server.put(b"k", b"ours")
-    other = await other_cluster(fleet)
+    other = await other_cluster(fleet, monkeypatch)
     await other.server.put(b"k", b"theirs")
     for host in (b, other):
         host.stop(power_lost=False)

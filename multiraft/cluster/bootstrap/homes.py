@@ -29,6 +29,7 @@ from multiraft.cluster.routing.router import Router
 from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError, HostClosed, MultiraftError
 from multiraft.logs import get_logger
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-home"
@@ -68,10 +69,14 @@ class Home:
         self._misplaced = ""
         """Why this host's data is not what clients expect at its address."""
         self._is_misplaced = trio.Event()
-        self._mark = Path(host.config.data_dir, MARK)
+        self._mark: Path | None = None
         self._may_undo = False
         """This process started with an empty data directory, and created its groups alone."""
         host.answer(CALL, self._hear)
+
+    def use_disk(self) -> None:
+        """A simulated host's data directory is no real one."""
+        self._mark = Path(self._host.config.data_dir, MARK)
 
     def misplace(self, reason: str) -> None:
         self._misplaced = reason
@@ -84,16 +89,17 @@ class Home:
         # Removed members count, so that no stale host stops a forced one. Restored ranges have some too.
         first = [groups[DIRECTORY]] if DIRECTORY in groups else islice(groups.values(), 1)
         if len(router.table.hosts) <= 1 and all(len(each.members) <= 1 for each in first):
-            with suppress(OSError):
-                self._mark.touch()  # not in a thread, as the host would serve meanwhile
+            if self._mark is not None:
+                with suppress(OSError):
+                    self._mark.touch()  # not in a thread, as the host would serve meanwhile
             raise ConfigError("data_dir", self._misplaced)
 
     async def listen_again(self) -> None:
         """Before a host serves again that stopped for being misplaced: a service manager restarts it."""
-        if os.path.exists(self._mark):  # noqa: ASYNC240 - once, and the simulator has no threads
+        if self._mark is not None and await run_in_thread(os.path.exists, self._mark):
             await trio.sleep(LOOK_S + ANSWER_S)
             with suppress(OSError):
-                self._mark.unlink()
+                await run_in_thread(self._mark.unlink)
 
     async def _hear(self, body: bytes) -> bytes:
         """Another host's table has another data folder at this address. Returns what becomes of that."""
