@@ -35,7 +35,6 @@ from tests.sim.linearizability import Outcome
 SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}
 CALM_S = 3
 """Between two faults. Hosts get this long to reconnect."""
-SESSIONS_AWAITED = 50
 EVIDENCE = ("splits", "merges", "moves")
 """A run that has none of one of these, or of its workload's, shows nothing."""
 
@@ -73,9 +72,8 @@ class Run:
             self.clients.backlog_max = 8  # at a fixed rate, a slow machine would never catch up
             before = None
             while missing := self._missing():
-                # A slow machine takes longer, but gets on. A rare call can take several sessions to come up.
-                if (progress := (missing, min(self.counts["sessions"], SESSIONS_AWAITED))) != before:
-                    before, nursery.cancel_scope.relative_deadline = progress, TIMEOUT_S
+                if missing != before:  # a slow machine takes longer, but gets on
+                    before, nursery.cancel_scope.relative_deadline = missing, TIMEOUT_S
                 await trio.sleep(0.2)
             nursery.cancel_scope.relative_deadline = TIMEOUT_S
             self._stop.set()
