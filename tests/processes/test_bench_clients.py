@@ -73,7 +73,8 @@ def test_ctrl_c_deletes_the_keys(tmp_path, load):
     """Also while the records are still being loaded."""
     with database_with_data(tmp_path, 1) as ((host,), db):
         command = start_bench(tmp_path, "--connect", host.http, *load.split(), "--seconds", 600)
-        until(lambda: db.count() > 100)
+        # Stale, as any other read waits for the locks of a saturated host, and may time out.
+        until(lambda: len(db.scan_page(b"", None, stale=True).items) > 100)
         command.signal(signal.SIGINT)
         assert command.wait(200) == 130, command.said(5)
         assert dict(db.scan()) == DATA
