@@ -178,3 +178,20 @@ def test_claims_share_a_quarter_of_the_budget_and_better_ones_come_first():
     assert not claim(1, 60, 60)
     assert claim(1, 40, 60)
     assert not claim(4, 101, 1 << 40)
+
+
+def test_what_a_returned_host_may_have_by_now_gives_way_to_what_an_absent_one_lacks():
+    hosts, returned = with_one_away(Durable, {1: 1 << 33, 2: 1 << 22})
+    absent, follower = hosts.running()
+    hosts.write([1], 10, BUDGET // 50)
+    hosts.age(2)
+    hosts.tick(300)
+    returned.start()
+    assert hosts.copied(returned) == []
+    absent.cut_power()
+    hosts.lead(returned)
+    hosts.write([2], 10, BUDGET // 100)
+    hosts.age(3)
+    hosts.lead(follower)
+    absent.start()
+    assert hosts.copied(absent) == []

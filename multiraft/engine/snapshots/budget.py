@@ -204,7 +204,8 @@ class SparedEntries:
 
     They must weigh no more than the state, and all groups share `SPARED_PART` of the budget for them. Those
     that save the most bytes for their weight come first, so one large state outranks thousands of tiny ones.
-    A group that is pushed out finds that at its next claim.
+    Those that the member probably has by now come last. A group that is pushed out finds that at its next
+    claim.
     """
 
     def __init__(self) -> None:
@@ -213,15 +214,24 @@ class SparedEntries:
         """Of the claims, by rank: the number of times that their entries can double within their state."""
 
     def claim(
-        self, group: GroupId, old: Index, *, weight: int, lacks: int, state_bytes: int, budget: int
+        self,
+        group: GroupId,
+        old: Index,
+        *,
+        weight: int,
+        lacks: int,
+        state_bytes: int,
+        budget: int,
+        is_doubtful: bool = False,
     ) -> bool:
         """Whether a group without a claim may keep its old entries up to `old`, which have `weight`.
 
         `lacks`: the weight of all that the member lacks, young entries included.
+        `is_doubtful`: its host is back, and only the leader knows whether it has caught up.
         """
         if lacks > state_bytes:
             return False
-        rank = (state_bytes // max(1, lacks)).bit_length()
+        rank = 0 if is_doubtful else (state_bytes // max(1, lacks)).bit_length()
         ahead = sum(each for other, each in self._weights.items() if other >= rank)
         if ahead + weight > SPARED_PART * budget:
             return False
