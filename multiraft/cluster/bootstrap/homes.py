@@ -25,6 +25,7 @@ from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import cluster_of, shares
 from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.router import Router
 from multiraft.engine.host.host import Host
 from multiraft.errors import ConfigError, HostClosed, MultiraftError
@@ -86,9 +87,10 @@ class Home:
         """A lone host would deny the keys of the cluster that it should be in. Raises: ConfigError."""
         await self._is_misplaced.wait()
         groups = self._host.groups
-        # Removed members count, so that no stale host stops a forced one. Restored ranges have some too.
         first = [groups[DIRECTORY]] if DIRECTORY in groups else islice(groups.values(), 1)
-        if len(router.table.hosts) <= 1 and all(len(each.members) <= 1 for each in first):
+        # A forced group is alone too, but its former hosts are stale, and must not stop it.
+        is_alone = all(len(present(each)) <= 1 and not each.meta.former for each in first)
+        if len(router.table.hosts) <= 1 and is_alone:
             if self._mark is not None:
                 with suppress(OSError):
                     self._mark.touch()  # not in a thread, as the host would serve meanwhile

@@ -42,6 +42,10 @@ OTHER_RANGES: Final = (
     "this store has different range boundaries. Use the --groups, --sample or `boundaries` that it was "
     "created with; a host with an empty data directory needs only --join ADDRESS"
 )
+SEPARATE: Final = (
+    "this host and its peer {} each have a store of their own, created before they shared a list. Start the "
+    "one whose data counts without --peers, and the others with empty data directories and --join"
+)
 
 log = get_logger("multiraft.kv")
 
@@ -80,7 +84,7 @@ class Peers:
         self._creates = config.join is False and DIRECTORY not in self._host.groups
         self._to_create: Sequence[GroupId] = ()
         self._fingerprint = b""
-        self._waits = ""
+        self._waits = self._separate = ""
         self._confirmed = False
         self._host.answer(RANGES_CALL, self._answer_ranges)
 
@@ -89,7 +93,7 @@ class Peers:
         if taken and (len(self._members) == 1 or first is None or first.meta.forgotten):
             return taken  # otherwise this host's peers have accepted it
         if self._confirmed:
-            return None
+            return self._separate or None
         if first is not None:
             return "the cluster has not confirmed the range boundaries yet; that needs a quorum"
         if self._creates:
@@ -153,12 +157,33 @@ class Peers:
         async with trio.open_nursery() as nursery:
             if isinstance(self._config.join, bool):
                 nursery.start_soon(self._create_with_peers)
+            if self._config.join is False and len(self._members) > 1:
+                nursery.start_soon(self._watch_for_separate_stores)
             if self._config.join is True:
                 await self._learn()
             elif not self._confirmed:
                 await self._confirm()
             for ranges in (self._initial, self._ranges):
                 await tell_keys(self._host, self._config.state, ranges)
+
+    def _is_lone_store(self) -> bool:
+        """A store that was forced, or has shrunk, lists the members that it has lost."""
+        first = self._host.groups.get(FIRST_GROUP)
+        if first is None or DIRECTORY in self._host.groups:
+            return False
+        return len(first.membership.members) == 1 and not first.membership.spent
+
+    async def _watch_for_separate_stores(self) -> None:
+        """Hosts that each began alone would give different answers. This one stays up for the others."""
+        others = [each.address for each in self._members if each.address != self._host.address]
+        while self._is_lone_store():
+            for address in others:
+                with trio.move_on_after(ASK_S), suppress(MultiraftError):
+                    if cbor.loads(await self._host.call(address, RANGES_CALL, b"")) and self._is_lone_store():
+                        self._separate = SEPARATE.format(address)
+                        log.error(self._separate)
+                        return
+            await trio.sleep(ASK_S)
 
     def _use(self, ranges: Ranges) -> None:
         self._ranges = ranges

@@ -93,6 +93,32 @@ async def test_no_backup_is_restored_beside_the_running_cluster(tmp_path: Path) 
         assert not [*await trio.Path(one.data_dir).rglob("*.snap")]
 
 
+async def test_a_store_from_a_backup_by_group_stops_when_the_old_cluster_returns(tmp_path: Path) -> None:
+    with trio.fail_after(90):
+        one, two = await a_cluster(tmp_path)
+        async with open_kv(config(tmp_path / "own")) as alone:
+            assert (await ask(alone, "PUT", "kv/own")).status_code == 204
+            await command("backup", tmp_path / "backup", "--per-group", "--host", alone.http)
+        with pytest.raises(ConfigError, match="another cluster knows this host"):
+            async with open_kv(one, restore=str(tmp_path / "backup")), open_kv(two, join=[one.listen]):
+                await trio.sleep_forever()
+
+
+async def test_peers_that_each_began_alone_serve_nothing(tmp_path: Path) -> None:
+    addresses = free_addresses(2)
+    one, two = (config(tmp_path / str(n), listen=address) for n, address in enumerate(addresses))
+    with trio.fail_after(90):
+        async with open_kv(one) as first, open_kv(two):
+            assert (await ask(first, "PUT", "kv/key")).status_code == 204
+        async with open_kv(one, members=members_of(addresses)) as first:
+            await until(partial(says, first, "kv/key", 200))
+            async with open_kv(two, members=members_of(addresses)) as second:
+                for each in (first, second):
+                    await until(partial(says, each, "kv/key", 503, "a store of their own"))
+        async with open_kv(one) as first:
+            assert await reads(first, "key", "1")
+
+
 async def test_a_host_that_was_removed_serves_no_key(tmp_path: Path) -> None:
     """Its table stays as it was. It would find the keys for a while, and then fail without a reason."""
     one, two = (config(tmp_path / str(n)) for n in range(2))
