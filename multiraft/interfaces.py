@@ -156,6 +156,8 @@ class StateMachine:
     """
 
     _leader_hook: LeaderHook | None = None
+    _costly_prefix: bytes | None = None
+    """Internal: entries that begin so take far longer than their size shows. Each ends a call of `apply`."""
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply committed proposals in order and return one result for each."""

@@ -269,6 +269,7 @@ async def _serve(
             siblings=siblings,
             restore=restore,
             functions=code,
+            rocksdb_cache_bytes=wanted.rocksdb_cache_bytes,
         )
     except Dismissed:
         if shared_http is None:

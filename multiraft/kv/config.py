@@ -43,6 +43,7 @@ from multiraft.kv.ranges import Ranges, decode_key
 from multiraft.label import application_names
 from multiraft.runtime.text_files import read_text
 from multiraft.types import Member
+from multiraft.units import setting_value
 
 DEFAULT_GROUPS = 1
 """Of a new store: they divide by themselves."""
@@ -125,6 +126,13 @@ def _hosts(_: Any, __: attrs.Attribute[Any], value: Any) -> None:
         raise ConfigError("kv.hosts", f'{value!r} is neither "auto" nor a number from 1 to {HOSTS_MAX}')
 
 
+def _cache_size(value: Any) -> int | None:
+    size = setting_value("kv.rocksdb_cache_bytes", value)
+    if size is not None and (type(size) is not int or not 0 < size < 1 << 63):
+        raise ConfigError("kv.rocksdb_cache_bytes", f"{value!r} is not a size above 0")
+    return size
+
+
 @attrs.frozen(kw_only=True)
 class KvTable:
     """The table `[kv]`, as it stands in the file."""
@@ -158,6 +166,8 @@ class KvTable:
     """Relative share of replicas: a host with 2 gets twice as many. Default: 1."""
     functions: list[str] | None = attrs.field(default=None, validator=_strings)
     """Python modules whose functions clients of `connect` can call; the same on every host. Default: none."""
+    rocksdb_cache_bytes: int | None = attrs.field(default=None, converter=_cache_size)
+    """Each host's cache of stored rows. Reads are quickest if it holds those in use. Default: 64 MiB."""
     machines: str | None = attrs.field(default=None, validator=_one(str, "not MODULE:NAME"))
     """`MODULE:NAME` of a state machine factory, which is served to `connect_cluster` in place of the store.
     If `groups` is 0, a new cluster has no ranges until `create_range`. Default: none."""
@@ -199,7 +209,7 @@ class KvTable:
         if self.application is not None and self.machines is None:
             raise ConfigError("kv.application", "needs machines (--machines); name a store with cluster_id")
         if self.machines is not None:
-            for name in ("functions", "redis"):
+            for name in ("functions", "redis", "rocksdb_cache_bytes"):
                 if getattr(self, name):
                     raise ConfigError(f"kv.{name}", "is for the store, and cannot be given with machines")
             if self.join is True:
@@ -312,6 +322,7 @@ class ServeConfig:
     explicit_ranges: bool = False
     application: tuple[str, ...] = ()
     library_version: str | None = None
+    rocksdb_cache_bytes: int | None = None
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -360,6 +371,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
         explicit_ranges=explicit,
         application=application_names(kv.application),
         library_version=kv.library_version,
+        rocksdb_cache_bytes=kv.rocksdb_cache_bytes,
     )
 
 

@@ -75,6 +75,7 @@ async def serve_kv(
     restore: str | None = None,
     functions: Sequence[Function[..., Any]] = (),
     siblings: Sequence[str] = (),
+    rocksdb_cache_bytes: int | None = None,
     task_status: trio.TaskStatus[Served] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until SIGTERM, SIGINT or SIGHUP, then stop cleanly, and in bounded time (stopping.py).
@@ -100,6 +101,7 @@ async def serve_kv(
         shares_late: Not before this host serves: the others answer there meanwhile. Default: from its start.
         functions: The application's functions, for clients of `multiraft.ranges.connect`.
         siblings: Advertised addresses of all hosts behind `shared_http`. Default: none.
+        rocksdb_cache_bytes: The size of RocksDB's block cache. Default: 64 MiB.
         restore: A backup to start from, if the data directory is empty.
         task_status: Started with `Served` when the HTTP API is up.
 
@@ -121,6 +123,7 @@ async def serve_kv(
         restore=restore,
         functions=functions,
         siblings=siblings,
+        rocksdb_cache_bytes=rocksdb_cache_bytes,
     )
     await until_stopped(opening, config.drain_s, shared_http is not None, task_status)
 
@@ -161,6 +164,7 @@ async def open_kv(
     restore: str | None = None,
     functions: Sequence[Function[..., Any]] = (),
     siblings: Sequence[str] = (),
+    rocksdb_cache_bytes: int | None = None,
 ) -> AsyncIterator[Served]:
     """A host of the store that serves as long as the block runs. Arguments as for `serve_kv`.
 
@@ -186,6 +190,7 @@ async def open_kv(
         async with listening(redis.address, "kv.redis"):
             pass
     names = (*access.allowed_hosts, *(() if redis is None else (redis.address, redis.advertise or "")))
+    cache: dict[str, Any] = {} if rocksdb_cache_bytes is None else {"cache_bytes": rocksdb_cache_bytes}
     # open_host lets exceptions out bare, those of the nurseries below included.
     async with (
         open_door(config, None if shares_late else shared_http, data_token=access.token, names=names) as door,
@@ -197,6 +202,7 @@ async def open_kv(
             report=door.front.tell,
             large_values=False,
             function_prefix=PREFIX,
+            **cache,
         ) as db,
         _serving(
             db, door, redis, access, public, shared=shared_http is not None, siblings=siblings

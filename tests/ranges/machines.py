@@ -7,10 +7,11 @@ import cbor2
 
 from multiraft.kv.types import FUNCTIONS
 from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.machine.paging import page_of
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.calls import ReadBody
 from multiraft.ranges.model.functions import by_name
-from multiraft.ranges.reads import listing, scans
+from multiraft.ranges.reads import listing
 from multiraft.ranges.requests.modes import STALE
 from multiraft.ranges.requests.replica import NO_TIME, read_now
 from multiraft.ranges.state.rocks import TABLE_BYTES
@@ -66,7 +67,7 @@ def ask(machine, *call):
 
 def scan(machine, start=b"", end=None, limit=1 << 30, max_bytes=1 << 30):
     """The strings of a page, and where it ends."""
-    return scans.page_of(machine.keys.pinned(), start, end, limit, max_bytes, 0, 0)[:2]
+    return page_of(machine.keys.pinned(), start, end, limit, max_bytes, 0, 0)[:2]
 
 
 def named(machine):

@@ -11,6 +11,7 @@ from multiraft.ranges.feeds import cursors
 from multiraft.ranges.feeds.pages import PageReader, find_problem
 from multiraft.ranges.machine.execution import validate
 from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.machine.paging import page_of
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.effects import pack
 from multiraft.ranges.model.functions import by_name
@@ -27,7 +28,6 @@ from multiraft.ranges.model.outcomes import (
     Rejected,
 )
 from multiraft.ranges.model.tokens import make_token
-from multiraft.ranges.reads.scans import page_of
 from multiraft.ranges.state.shared import open_directory
 from multiraft.types import Entry, KeyRange
 from multiraft.values import Refused, dumps, loads

@@ -7,8 +7,10 @@ from multiraft.ranges.backup.cut import Cuts
 from multiraft.ranges.everyday.bulk import Bulk
 from multiraft.ranges.everyday.lock import Lock
 from multiraft.ranges.machine import apply
+from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.pipeline import Pipeline
+from multiraft.ranges.reads import gets, scans
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.transactions.coordinator import Coordinator
 from tests.sim.database_census import CENSUS
@@ -41,6 +43,16 @@ def rewrite(patch, function, right, wrong):
 def a_snapshot_of_one_range_ignores_a_commit_in_progress(patch):
     right = "is_cut(pins if span and len(pins) == 1 else earlier, pins)"
     rewrite(patch, Cuts._cut, right, "((span and len(pins) == 1) or is_cut(earlier, pins))")
+
+
+@planted(TABLES)
+def gets_ignore_a_commit_in_progress(patch):
+    rewrite(patch, gets._read_gets, "keys.is_locked(key)", "False")
+
+
+@planted(TABLES)
+def a_page_in_place_ignores_a_commit_in_progress(patch):
+    rewrite(patch, scans._page_in_place, "raise Rejected(BLOCKED)", "pass")
 
 
 @planted(CENSUS)
@@ -84,6 +96,11 @@ def a_slow_holder_takes_the_token_of_the_next_one(patch):
 
 
 # --- a sibling path -------------------------------------------------------------------------------
+
+
+@planted(CENSUS)
+def a_deleted_span_goes_on_behind_its_next_key(patch):
+    rewrite(patch, Keyspace.delete_first, "end = row[KEY_AT:]", 'end = row[KEY_AT:] + b"!"')
 
 
 @planted(TABLES)

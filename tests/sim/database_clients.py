@@ -178,9 +178,17 @@ class DatabaseClients:
             found.update(zip(keys, await db.batch(calls), strict=True))
 
     async def read(self, db):
-        for key in self._lists(1, 3):
+        keys, how = self._lists(1, 3), self._random.choice(("get", "get_many", "scan"))
+        if how == "get_many":
             with self._recording(self._begin([])) as found:
-                found[key] = await db.get(key)
+                found.update(zip(keys, await db.get_many(keys), strict=True))
+            return
+        for key in keys:
+            with self._recording(self._begin([])) as found:
+                if how == "get":
+                    found[key] = await db.get(key)
+                else:
+                    found[key] = dict((await db.scan_page(key, key + b"\0")).items).get(key)
 
     async def transact(self, db):
         keys, record, scans = self._lists(1, 3), self._begin(self._lists(0, 2)), self._random.random() < 0.5
@@ -309,6 +317,8 @@ class DatabaseClients:
             if sum(int(value or 0) for value in values):
                 raise ArithmeticError(values)
 
+        if sum(int(value or 0) for value in await db.get_many(ACCOUNTS)):
+            raise Violation("unbalanced: get_many found another sum")
         try:
             await db.transact(body, self._random.choice(("scan", "get", "parallel")))
         except ArithmeticError as error:

@@ -373,7 +373,10 @@ class Applier:
             elif run.origin and run.last > group.machine_at and group.membership.frozen is None:
                 if not room:
                     break
-                room -= run.last - max(run.first - 1, group.machine_at)
+                fed = max(run.first - 1, group.machine_at)
+                if costly := _first_costly(group, run):
+                    room = min(room, costly - fed)
+                room -= run.last - fed
                 if room < 0:
                     at, end = len(configured) + len(runs), run.last + room
                     queue[at : at + 1] = run.cut(run.first, end), run.cut(end + 1, run.last)
@@ -620,8 +623,26 @@ def _is_plain(group: Group) -> bool:
         # With a payload and no origin it is the marker of a consistency check.
         if run.kind or run.first <= group.machine_at or (not run.origin and run.size):
             return False
+        if run.origin and _first_costly(group, run):
+            return False
     is_small = run.last - group.machine_at <= group.piece_entries and group.result_bytes <= LARGE_RESULT_BYTES
     return is_small and group.membership.frozen is None
+
+
+def _first_costly(group: Group, run: Run) -> Index:
+    """The first new entry with the machine's `_costly_prefix`; 0: none.
+
+    Pieces are sized by the entries before them. After cheap ones, thousands of these would fit one.
+    """
+    prefix = group.machine._costly_prefix
+    if prefix is None:
+        return 0
+    if run.first == run.last:  # the blob ends with its payload
+        return run.last if run.blob.startswith(prefix, len(run.blob) - run.size) else 0
+    for index, data in enumerate(run.decoded(), run.first):
+        if index > group.machine_at and data.startswith(prefix):
+            return index
+    return 0
 
 
 def _feed(group: Group, runs: list[Run]) -> Sequence[object]:

@@ -62,6 +62,8 @@ POST_BYTES_MAX: Final = 4 << 20
 PAGE_BYTES_MAX: Final = 1 << 20
 """Bytes of a page. Another thread makes it, in steps that each hold Python's lock: with this size for a few
 milliseconds."""
+INLINE_PAGE_BYTES: Final = 32 << 10
+"""A smaller page is encoded in less time than a hop to a thread takes."""
 SCANS_MAX: Final = 16
 """Pages that are built at a time; further scans wait."""
 STALE_READS_MAX: Final = 64
@@ -237,7 +239,9 @@ class _Store:
             following = None if page.end == end else page.end
             if page.items and following == items[-1][0] + b"\0":
                 break  # the next item did not fit
-        body = await self._in_thread(lambda: page_body(items, following, form))
+        encode = partial(page_body, items, following, form)
+        is_small = len(items) <= PAGE_ROWS and PAGE_BYTES_MAX - room <= INLINE_PAGE_BYTES
+        body = encode() if is_small else await self._in_thread(encode)
         return Response(body, content_type=form.content_type)
 
     # --- many writes -------------------------------------------------------------------------

@@ -34,6 +34,7 @@ from multiraft.ranges.machine.execution import run_calls
 from multiraft.ranges.machine.expiry import shows_expired
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.machine.paging import page_of
 from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.calls import result_bytes
 from multiraft.ranges.model.commands import Call, Sweep, encode
@@ -42,7 +43,6 @@ from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import Rejected, error_of
 from multiraft.ranges.model.pages import PAGE_BYTES, PAGE_ITEMS, check_span
 from multiraft.ranges.model.spans import Span, lower
-from multiraft.ranges.reads.scans import page_of
 from multiraft.ranges.requests.replica import NotHere, Replicas, machine_of
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather

@@ -15,6 +15,7 @@ from multiraft.ranges.model.commands import (
     Body,
     Clear,
     Command,
+    DeleteSpan,
     Expected,
     Prepare,
     Sweep,
@@ -37,7 +38,7 @@ UNKNOWN: Final = -1
 
 def is_predictable(command: Command) -> bool:
     for request in requests_in(command):
-        if type(request) is Clear:
+        if type(request) is Clear or type(request) is DeleteSpan:
             return False
         if type(request) is Body:
             for call in request.calls:

@@ -12,7 +12,7 @@ from typing import Any
 from multiraft.logs import get_logger
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.receipts import Pending
-from multiraft.ranges.model.commands import Body, Clear, Evaluation, Expected, are_built_in
+from multiraft.ranges.model.commands import Body, Clear, DeleteSpan, Evaluation, Expected, are_built_in
 from multiraft.ranges.model.effects import unpack, unpack_spliced
 from multiraft.ranges.model.item import Effect
 from multiraft.ranges.model.outcomes import AGAIN, STALE, Rejected
@@ -62,7 +62,7 @@ def _hold(keys: Keyspace, pending: Pending, id_: bytes, guards: Any, expected: E
 def written_keys(request: Any) -> list[bytes]:
     """The keys that a forecast may have taken a request of a WRITE to write."""
     if type(request) is not Body:
-        return [] if type(request) is Clear else [request[0]]
+        return [] if isinstance(request, (Clear, DeleteSpan)) else [request[0]]
     if request.evaluation is not None:
         return [each[0] for each in request.evaluation.effects]
     return [call[1] for call in request.calls] if are_built_in(request.calls) else []

@@ -7,7 +7,7 @@ from typing import Final
 
 from multiraft.cluster.routing.range_map import RangeMap
 from multiraft.engine.host.host import Host
-from multiraft.ranges.model.commands import Body, Clear, Put, Write
+from multiraft.ranges.model.commands import Body, Clear, DeleteSpan, Put, Write
 from multiraft.ranges.model.spans import Span
 from multiraft.types import GroupId
 
@@ -46,7 +46,7 @@ class Ids:
         anchor: bytes,
         now: int,
         id_: bytes,
-        requests: Sequence[Put | Clear | Body],
+        requests: Sequence[Put | Clear | DeleteSpan | Body],
         streams: Sequence[int] | None = None,
         spans: Sequence[Span] | None = None,
     ) -> Write:
