@@ -182,3 +182,10 @@ def test_a_closed_admin_api_is_warned_of(
     assert "the admin API needs secret_file" in out
     monkeypatch.setenv("MULTIRAFT_ADMIN_TOKEN", "x" * 32)
     assert "admin API needs" not in run(capsys, "config", "check", made)[1]
+
+
+@pytest.mark.parametrize("size", ["0", "-1", "1G", "much"])
+def test_a_wrong_cache_size_is_refused(capsys, monkeypatch, made, size):
+    monkeypatch.setenv("MULTIRAFT_KV_ROCKSDB_CACHE_BYTES", size)
+    status, _, error = run(capsys, "config", "check", made)
+    assert (status, "kv.rocksdb_cache_bytes" in error) == (2, True)

@@ -13,6 +13,7 @@ from multiraft.ranges import Abort, IdempotencyError, TransactionTooLarge, Watch
 from multiraft.ranges.backup import snapshots
 from multiraft.ranges.everyday import bulk
 from multiraft.ranges.model.limits import BYTES_MAX
+from multiraft.ranges.requests import deletion
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.contention import HOT_CONFLICTS
 from multiraft.remote import wire
@@ -495,8 +496,18 @@ async def put_stream(db, keys):
         await db.put_many(pairs)
 
 
+@pytest.fixture(params=["spans", "names"])
+def deleting(request, monkeypatch):
+    """The backend's methods that delete for `delete_range`, one key at a time."""
+    if request.param == "names":
+        monkeypatch.setattr(deletion, "KEY_BYTES_MAX", 0)
+        return ("request",)
+    monkeypatch.setattr(deletion, "DELETED_KEYS", 1)
+    return ("request", "delete_first")
+
+
 @simulated
-async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(fleet, monkeypatch):
+async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(fleet, monkeypatch, deleting):
     async def failing(real, *arguments, **options):
         if (step := next(steps)) in errors:
             if isinstance(errors[step], OutcomeUnknown):
@@ -522,7 +533,7 @@ async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(flee
         if unknown:
             errors[at + 1] = OutcomeUnknown("injected")
         with monkeypatch.context() as patch:
-            for name in ("request", "scan_page", "boundaries"):
+            for name in (*deleting, "scan_page", "boundaries"):
                 patch.setattr(db._backend, name, partial(failing, getattr(db._backend, name)))
             outcome = await outcome_of(write())
         is_changed = {*await db.get_many(keys)} != {b"old"}
@@ -532,17 +543,19 @@ async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(flee
 @pytest.mark.parametrize("parallel", [1, 2, bulk.PARALLEL_MAX])
 @each_way
 @simulated
-async def test_a_bulk_write_admits_its_changes_whichever_batches_fail(fleet, monkeypatch, way, parallel):
+async def test_a_bulk_write_admits_its_changes_whichever_batches_fail(
+    fleet, monkeypatch, way, parallel, deleting
+):
     """Two windows of three batches. A refusal comes before or after the replies to the batches beside it."""
 
-    async def request(*arguments):
+    async def request(real, *arguments):
         if next(batches) not in refused:
             return await real(*arguments)
         await trio.sleep(delay_s)
         raise NoLeader("injected")
 
     db, own, _ = await start(fleet, way)
-    keys, real = [b"a", b"b", b"c", b"d", b"e", b"x"], db._backend.request
+    keys = [b"a", b"b", b"c", b"d", b"e", b"x"]
     old, new = dict.fromkeys(keys, b"old"), dict.fromkeys(keys, b"new")
     writes = [partial(put_stream, db, keys), partial(db.put_many, new), partial(db.delete_range, b"", b"y")]
     refusals = [*([at] for at in range(len(keys))), [0, 1], [0, 2], [0, 1, 2], [3, 4, 5]]
@@ -552,7 +565,8 @@ async def test_a_bulk_write_admits_its_changes_whichever_batches_fail(fleet, mon
         with monkeypatch.context() as patch:
             for name, value in (("WINDOW_KEYS", 3), ("BATCH_KEYS", 1), ("PARALLEL_MAX", parallel)):
                 patch.setattr(bulk, name, value)
-            patch.setattr(db._backend, "request", request)
+            for name in deleting:
+                patch.setattr(db._backend, name, partial(request, getattr(db._backend, name)))
             outcome = await outcome_of(write())
         is_changed = {*await own.get_many(keys)} != {b"old"}
         assert type(outcome) is (OutcomeUnknown if is_changed else NoLeader), (write, refused, delay_s)

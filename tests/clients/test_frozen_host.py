@@ -67,6 +67,7 @@ async def test_a_read_that_blocks_its_host_is_repeated_only_once(fleet, monkeypa
     await stage.learn()
     for host in stage.hosts:
         monkeypatch.setattr(service := stage.network.service(host), "run", blocking(host, service.run))
+        monkeypatch.setattr(service, "start", lambda *_: False)  # every call comes to `run`
     assert not [each async for each in db.scan(b"", b"b")]
     assert blocked == stage.hosts[:2]
 
@@ -99,6 +100,7 @@ async def test_a_call_that_waits_on_a_working_host_dials_no_other(fleet, monkeyp
     await stage.learn()
     dialled, real = stage.network.dialled.total(), (service := stage.network.service(stage.hosts[0])).run
     monkeypatch.setattr(service, "run", run)
+    monkeypatch.setattr(service, "start", lambda *_: False)
     began = trio.current_time()
     assert not [each async for each in db.scan(b"", None)]
     assert trio.current_time() - began > 10

@@ -46,7 +46,9 @@ async def test_the_log_does_not_grow_with_the_keys(fleet, monkeypatch, is_connec
     assert await db.delete_range(b"b", b"z") == len(KEYS)
     assert sum(len(data) for call in entries() for data in call) < len(KEYS) / 4
     assert (await scanned(db), await db.count()) == ([(b"a", b"x"), (b"z", b"x")], 2)
+    entries = logged(monkeypatch)
     assert await db.delete_range(b"b", b"z") == 0
+    assert not [data for call in entries() for data in call if data.startswith(c.DELETE_PREFIX)]
 
 
 @simulated
@@ -69,6 +71,20 @@ async def test_feeds_watches_and_listings_see_it(fleet):
     )
     assert isinstance(await outcome_of(db.put(b"other", b"", watch=[missing])), WatchConflict)
     assert (await db.list_keys(), await db.count(), await db.call(push, b"fields")) == ((0, []), 0, 0)
+
+
+@pytest.mark.parametrize("older", [0, 1000])
+@simulated
+async def test_it_breaks_the_watches_of_only_its_own_keys(fleet, older):
+    db = (await fleet.start(1))[0].server
+    own_old = await db.watch(KEYS[0])
+    await db.put_many(dict.fromkeys(KEYS[: 1 + older], b""))
+    other, own = await db.watch(b"a"), await db.watch(b"session")
+    await db.put(b"session", b"")
+    assert await db.delete_range(b"b", None) == 2 + older
+    await db.put(b"a", b"", watch=[other])
+    for seen in (own, own_old):
+        assert isinstance(await outcome_of(db.put(b"a", b"", watch=[seen])), WatchConflict)
 
 
 @simulated

@@ -46,6 +46,15 @@ def record(state: SharedState, group: GroupId, key: bytes, version: int) -> None
     _add(state, _row(group, crc % BUCKETS), [[version, crc]])
 
 
+def record_many(state: SharedState, group: GroupId, versions: list[tuple[int, bytes]]) -> None:
+    """Only the latest keys go into their buckets, as watches that are still open are mostly recent."""
+    versions.sort()
+    for version, key in versions[-BUCKETS:]:
+        record(state, group, key, version)
+    if len(versions) > BUCKETS:
+        record_clear(state, group, versions[-BUCKETS - 1][0])
+
+
 def record_clear(state: SharedState, group: GroupId, version: int) -> None:
     _add(state, _row(group, CLEARED), [[version, 0]])
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from multiraft.ranges.model.commands import DeleteSpan, Write
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
+from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
@@ -25,13 +26,15 @@ async def delete_first(
     entry, or a host may yet go back to a release that cannot apply one.
     """
     proposer, host = sender.proposer, sender.host
-    size = 3 * len(start) + len(end or b"")  # the start is also the anchor of the entry and of the token
+    # The start is also the anchor of the entry and of the token.
+    size = 3 * len(start) + max(len(end or b""), len(sender.router.ranges.find(start).end or b""))
     if len(start) > KEY_BYTES_MAX or size > sender.small_bytes or not host.upper.engine.are_all_upgraded():
         return None
 
     def entry(id_: bytes) -> Write:
-        group, request = sender.router.ranges.find(start).group, DeleteSpan(start, end, DELETED_KEYS, token)
-        return proposer.write_entry(group, start, host.now_ms(), id_, [request])
+        range_ = sender.router.ranges.find(start)  # a group of the first release may not know its end
+        request = DeleteSpan(start, lower(end, range_.end), DELETED_KEYS, token)
+        return proposer.write_entry(range_.group, start, host.now_ms(), id_, [request])
 
     await sender.peers.meet()
     await sender.replicas.pause.wait([(start, end)])
