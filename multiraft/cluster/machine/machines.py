@@ -11,7 +11,7 @@ import attrs
 import cbor2
 import trio
 
-from multiraft import interfaces
+from multiraft import interfaces, native
 from multiraft.cluster.machine.answers import BudgetedQuery
 from multiraft.cluster.machine.pages import read_page
 from multiraft.cluster.machine.receipts import (
@@ -31,7 +31,7 @@ from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.runtime.moment import FORMAT_REVISED, FORMAT_TERMS, FORMAT_TIMED, Moment, Terms
 from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
-from multiraft.types import Entry, GroupId, KeyRange, keyed_entry
+from multiraft.types import Entry, GroupId, KeyRange
 
 FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
@@ -282,9 +282,10 @@ class Guarded(Divisible):
         places: list[bool] = []
         has_tokens = False
         for entry in entries:
-            row = cbor2.loads(entry.data)
+            row = native.loads(entry.data)
             if row[0] == FORMAT:
-                own = keyed_entry(entry.index, entry.term, row[2], row[1])
+                own = native.new_entry(entry.index, entry.term, row[2])
+                own._key = row[1]  # type: ignore[attr-defined]  # the slot
             elif row[0] == FORMAT_KEYED:
                 own, has_tokens = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[3:])), True
             elif row[0] in FORMATS_TIMED and len(row) == 4:
@@ -318,11 +319,11 @@ class Guarded(Divisible):
     def _check_proposal(self, data: bytes) -> None:
         self._check_format(data)
         assert self.machine.check_proposal is not None
-        self.machine.check_proposal(cbor2.loads(data)[2])
+        self.machine.check_proposal(native.loads(data)[2])
 
     def makes_room(self, data: bytes) -> bool:
         """Of what this host takes on a full disk, as it was proposed."""
-        format_, _, data = cbor2.loads(data)[:3]
+        format_, _, data = native.loads(data)[:3]
         return format_ in (FORMAT, FORMAT_KEYED, *FORMATS_TIMED) and self.machine.makes_room(data)
 
     def check_split(self, request: bytes) -> None:
@@ -400,12 +401,12 @@ def guarded(machine: StateMachine) -> StateMachine:
 
 def pack(key: bytes, data: bytes, token: Token | None = None) -> bytes:
     """A proposal to a program's group."""
-    return cbor2.dumps((FORMAT, key, data) if token is None else (FORMAT_KEYED, key, data, *token))
+    return native.dumps((FORMAT, key, data) if token is None else (FORMAT_KEYED, key, data, *token))
 
 
 def pack_timed(key: bytes, data: bytes, moment: Moment, token: Token | None = None) -> bytes:
     fields = moment.time_ms, moment.seed, *(moment.terms or ())
-    return cbor2.dumps((moment.format, key, data, fields, *(token or ())))
+    return native.dumps((moment.format, key, data, fields, *(token or ())))
 
 
 def _moment_of(row: Sequence[Any]) -> Moment:

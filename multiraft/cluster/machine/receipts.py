@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import attrs
 import cbor2
 
+from multiraft import native
 from multiraft.backup import RECEIPTS_MARK as MARK
 from multiraft.cbor import sort_sets
 from multiraft.engine.groups.contract import PromiseBroken, results_of
@@ -61,7 +62,7 @@ class Stored(NamedTuple):
             raise IdempotencyError("this idempotency key was already used with different data")
         if isinstance(self.result, str):
             raise TypeError(f"the proposal was applied, but CBOR cannot encode its result, {self.result}")
-        return cbor2.loads(self.result)
+        return native.loads(self.result)
 
 
 @attrs.define
@@ -81,11 +82,11 @@ class KeyedEntry(Entry):
     def receipt(self, result: object) -> Receipt:
         encoded: bytes | str
         try:
-            encoded = sort_sets(cbor2.dumps(result))
+            encoded = sort_sets(native.dumps(result))
         except (cbor2.CBOREncodeError, ValueError, RecursionError):
             encoded = f"of type {type(result).__name__}"
         token = self.token
-        data = cbor2.dumps((token.expires_ms, digest_of(self.data), encoded))
+        data = native.dumps((token.expires_ms, digest_of(self.data), encoded))
         return Receipt(token.id, data, self.key, token.time_ms, token.expires_ms)
 
 
@@ -156,7 +157,7 @@ def find(machine: StateMachine, memory: MemoryReceipts, key: bytes, token: Token
     if data is None:
         return None
     try:
-        stored = Stored(*cbor2.loads(data))
+        stored = Stored(*native.loads(data))
     except (cbor2.CBORDecodeError, TypeError):
         raise PromiseBroken(f"find_receipt returned {data!r:.80}: return `receipt.data` or None") from None
     return stored if stored.expires_ms > token.time_ms else None
@@ -167,13 +168,14 @@ def apply_once(machine: StateMachine, memory: MemoryReceipts, entries: Sequence[
     results: list[object] = []
     batch: list[Entry] = []
     ids: set[bytes] = set()
+    is_in_memory = not stores_receipts(machine)
 
     def flush() -> None:
         applied = results_of(machine.apply([*batch]), len(batch)) if batch else ()
         for entry, result in zip(batch, applied, strict=True):
             receipt = entry.receipt(result)
-            results.append(result if receipt is None else Stored(*cbor2.loads(receipt.data)))
-            if receipt is not None and not stores_receipts(machine):
+            results.append(result if receipt is None else Stored(*native.loads(receipt.data)))
+            if receipt is not None and is_in_memory:
                 memory.add(receipt)
         batch.clear()
         ids.clear()
@@ -187,7 +189,7 @@ def apply_once(machine: StateMachine, memory: MemoryReceipts, entries: Sequence[
                     continue
             ids.add(entry.token.id)
         batch.append(entry)
-        if ids and not stores_receipts(machine):
+        if ids and is_in_memory:
             flush()  # encode the result now: it may be state that later entries mutate
     flush()
     return results
