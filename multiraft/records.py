@@ -20,13 +20,14 @@ class Record:
 
     method: ClassVar[str]
     _is_inline: ClassVar[bool]
+    _names: ClassVar[list[str]]
     _defaults: ClassVar[list[object]]
     _classes: ClassVar[list[tuple[type, ...]]]
     _nested: ClassVar[dict[int, Decoder]]
 
     def __init_subclass__(cls, method: str = "", *, inline: bool = False) -> None:
         declared, hints = fields(dataclass(cls, eq=False)), get_type_hints(cls)  # type: ignore[arg-type]
-        cls.method, cls._is_inline = method, inline
+        cls.method, cls._is_inline, cls._names = method, inline, [each.name for each in declared]
         cls._defaults = [each.default for each in declared if each.default is not MISSING]
         cls._classes, cls._nested = [_classes_of(hints[each.name]) for each in declared], {}
         for at, classes in enumerate(cls._classes):
@@ -34,7 +35,7 @@ class Record:
                 cls._nested[at] = Decoder(*records)
 
     def encode(self) -> list[Any]:
-        values = [*vars(self).values()]
+        values = [getattr(self, name) for name in self._names]
         for at in self._nested:
             if isinstance(values[at], Record):
                 values[at] = values[at].encode()
@@ -57,15 +58,24 @@ class Record:
             values[len(classes) - 1 :] = [values[len(classes) - 1 :]]
         if not 0 <= len(classes) - len(values) <= len(cls._defaults):
             return None
-        for at, decoder in cls._nested.items():
+        for at in cls._nested:
             if type(values[at]) is list:
-                values[at] = decoder.decode(values[at])
+                values[at] = cls._nested[at].decode(values[at])
+        if not _are_instances(values, classes):
+            return None
         record = cls(*values)
-        return record if all(map(isinstance, values, classes)) and record.is_valid() else None
+        return record if record.is_valid() else None
 
     def is_valid(self) -> bool:
         """What `checked` requires besides the types."""
         return True
+
+
+def _are_instances(values: list[Any], classes: list[tuple[type, ...]]) -> bool:
+    for at, value in enumerate(values):  # noqa: SIM110 - compiled, it needs no generator
+        if not isinstance(value, classes[at]):
+            return False
+    return True
 
 
 def _classes_of(hint: Any) -> tuple[type, ...]:

@@ -51,7 +51,8 @@ class Frames:
 
     def receive(self, data: bytes) -> list[tuple[int, bytes]]:
         """Return the ids and bodies that `data` completes."""
-        protocol, found = self._protocol, list[tuple[int, bytes]]()
+        protocol = self._protocol
+        found: list[tuple[int, bytes]] = []
         protocol.receive_data(data)
         frame: Any
         for frame in protocol.events_received():
@@ -84,7 +85,8 @@ class Frames:
     def add(self, id_: int, body: bytes) -> None:
         if self._batch_bytes + len(body) > BATCH_BYTES or len(self._batch) == 2 * BODIES_MAX:
             self._end_message()
-        self._batch += id_, body
+        self._batch.append(id_)
+        self._batch.append(body)
         self._batch_bytes += len(body)
 
     def ping(self) -> None:

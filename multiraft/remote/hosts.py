@@ -40,6 +40,7 @@ entry while it runs that. A second one is enough to get past a machine that hang
 count, because they may all have gone to the same replica."""
 LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 """Another host may not have these, but waiting does not help."""
+_NO_HOSTS: Final = frozenset[str]()
 
 
 class Hosts:
@@ -154,9 +155,8 @@ class Hosts:
                 running = sum(each.occupies_replica for each in waiting)
                 has_room = not first.message.is_read or running < READ_COPIES_MAX
                 if host is not None and has_room and all(each.is_overdue for each in waiting):
-                    copy = copies[spare := self._link_to(host)] = Request(
-                        first.message, CALLS, self.remote.attempt_s
-                    )
+                    spare = self._link_to(host)
+                    copy = copies[spare] = Request(first.message, CALLS, self.remote.attempt_s)
                     copy.when_overdue = first.when_overdue
                     spare.start(copy)
                     continue
@@ -286,25 +286,24 @@ class Retry:
         wait_s, called_at: As for `Request`.
     """
 
-    may_be_direct, is_direct, may_have_run = True, False, False
-    _failures = 0
-    _deadline: float | None = None
-    _refusing = _down = frozenset[str]()
-    _refusal: Exception | None = None
-    _error: MultiraftError | None = None
-    _answers: Mapping[str, Failed] = {}
-    """By name, the last failure of a host that was reached."""
-
     def __init__(self, hosts: Hosts, hedge_s: float = 0, *, is_repeatable: bool = True) -> None:
         self._hosts, self.attempt_s, self.hedge_s = hosts, hosts.remote.attempt_s, hedge_s
         self.wait_s = 0 if is_repeatable else max(self.attempt_s, hosts.remote.timeout_s)
         self.called_at = time.monotonic()
+        self.may_be_direct, self.is_direct, self.may_have_run = True, False, False
+        self._failures = 0
+        self._deadline: float | None = None
+        self._refusing = self._down = _NO_HOSTS
+        self._refusal: Exception | None = None
+        self._error: MultiraftError | None = None
+        self._answers: dict[str, Failed] = {}
+        """By name, the last failure of a host that was reached."""
 
     def _error_of(self, failure: Failed) -> MultiraftError:
         """A name may have addresses where no host ever answers, such as ::1. Its others speak for those."""
         name = name_of(failure.host)
         if not isinstance(failure.error, HostUnreachable) or failure.is_unknown or failure.timed_out:
-            self._answers = {**self._answers, name: failure}
+            self._answers[name] = failure
         other = self._answers.get(name, failure)
         is_own = other.host == failure.host or self._hosts.remote.failover.has_answered(failure.host)
         return failure.error if is_own else other.error

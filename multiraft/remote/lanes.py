@@ -6,11 +6,14 @@ import time
 from collections import OrderedDict
 from itertools import islice
 from math import inf
-from typing import Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from multiraft.remote.messages import SlowDown
 from multiraft.runtime.patience import Patience
 from multiraft.span_map import SpanMap
+
+if TYPE_CHECKING:
+    from multiraft.remote.link import Request
 
 WINDOW_MIN: Final = 4
 GROWTH: Final = 0.125
@@ -19,20 +22,13 @@ SLOW_S: Final = 3.0
 """How long a window outlasts the last `SlowDown`, and the last request that it has held back."""
 
 
-class Waits(Protocol):
-    called_at: float
-
-
-R = TypeVar("R", bound=Waits)
-
-
-class Lane(Generic[R]):
+class Lane:
     """An overloaded host asks for a smaller `window`. Else it would spend its time on reading requests and
     then their withdrawals. Here waiting costs it nothing.
     """
 
     def __init__(self) -> None:
-        self.queue: OrderedDict[R, None] = OrderedDict()
+        self.queue: OrderedDict[Request, None] = OrderedDict()
         self.count = self.size = 0
         self.patience = Patience()
         self.window: float | None = None
@@ -49,7 +45,7 @@ class Lane(Generic[R]):
             self.window, self._crowded_at = None, SpanMap(-inf)
         return usual if self.window is None else min(usual, int(self.window))
 
-    def due(self, usual: int) -> list[R]:
+    def due(self, usual: int) -> list[Request]:
         """The queued requests to send now, in order. There must be some."""
         self.patience.update_rate(time.monotonic())
         room = self.limit(usual) - self.count
@@ -57,12 +53,14 @@ class Lane(Generic[R]):
             return [*self.queue]
         return self._choose(min(room, len(self.queue)))
 
-    def _choose(self, count: int) -> list[R]:
+    def _choose(self, count: int) -> list[Request]:
         now, patience = time.monotonic(), self.patience
         if patience.seconds(now) == inf:
             return [*islice(self.queue, max(0, count))]
-        first, timely, last = list[R](), list[R](), list[R]()
-        chosen: set[R] = set()
+        first: list[Request] = []
+        timely: list[Request] = []
+        last: list[Request] = []
+        chosen: set[Request] = set()
         # Each of these passes through the queue once, and skips what the others have taken.
         from_oldest, from_timely, from_newest = (
             (each for each in order if each not in chosen)
@@ -88,7 +86,7 @@ class Lane(Generic[R]):
             chosen.add(request)
         return first + timely + last[::-1]  # the host takes the last to arrive for the newest
 
-    def gave_up(self, request: R) -> None:
+    def gave_up(self, request: Request) -> None:
         now = self._gave_up_at = time.monotonic()
         self.patience.gave_up(now - request.called_at, now)
         if request not in self.queue:

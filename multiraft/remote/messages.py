@@ -112,6 +112,13 @@ class Hello(TypedDict, total=False):
     occupied: list[tuple[bytes, bytes | None]] | None
 
 
+def is_hello(result: object) -> bool:
+    match result:
+        case {"cluster": str(), "host": str(), "now_ms": int(), "request_bytes": int()}:
+            return True
+    return False
+
+
 class Hint(Record):
     """The client address of the leader of some keys. None means the host that the client has dialled."""
 

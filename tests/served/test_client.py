@@ -94,6 +94,7 @@ def test_mistakes_fail_at_once_and_apply_nothing(cluster, key):
 
 
 @pytest.mark.parametrize("cluster", ["websocket"], indirect=True)
+@pytest.mark.plain
 def test_a_lost_reply_never_applies_a_proposal_twice(cluster, key, monkeypatch):
     def lose_first(self, request, body):
         if b"propose" in request.body and request.body not in lost:
@@ -113,6 +114,7 @@ def test_a_lost_reply_never_applies_a_proposal_twice(cluster, key, monkeypatch):
 
 
 @pytest.mark.parametrize("cluster", ["post"], indirect=True)
+@pytest.mark.plain
 def test_a_post_that_a_proxy_repeats_applies_once(cluster, key, addresses, monkeypatch):
     def repeating(self, request, body):
         if b"propose" in request.body:
