@@ -26,16 +26,18 @@ class Stage:
         self.hosts = await fleet.start(3, (b"g", b"p"), functions=FUNCTIONS)
         for key, host in zip(KEYS, self.hosts, strict=True):
             await self.place(key, host)
-        self.network, real = Network(fleet, monkeypatch), Connection.reply
+        self.network = Network(fleet, monkeypatch)
 
-        def reply(connection, request, *rest):
-            method, *arguments = request.message.encode() or ["ping"]
-            is_recheck = method == "read" and arguments[2] and arguments[0][0][0] == VERSION
-            if method not in ("hello", "hints", "ping", "boundaries") and not is_recheck:
-                self.served[connection._service.guide.host.address] += 1
-            real(connection, request, *rest)
+        class Counting(Connection):
+            def reply(self, request, *rest):
+                method, *arguments = request.message.encode() or ["ping"]
+                is_recheck = method == "read" and arguments[2] and arguments[0][0][0] == VERSION
+                if method not in ("hello", "hints", "ping", "boundaries") and not is_recheck:
+                    served[self._service.guide.host.address] += 1
+                super().reply(request, *rest)
 
-        monkeypatch.setattr(Connection, "reply", reply)
+        served = self.served
+        monkeypatch.setattr("tests.clients.network.Connection", Counting)  # the compiled class is immutable
         self.db = self.network.connect(self.hosts[:1], **options)
         await self.learn()
         return self.db
@@ -218,6 +220,7 @@ async def test_a_leader_that_has_been_slow_lately_may_be_silent_for_longer(fleet
     assert await db.get(b"h") == b"3"
 
 
+@pytest.mark.plain
 @simulated
 async def test_a_leader_that_returns_results_is_seldom_pinged(fleet, monkeypatch):
     db, pings = await Stage().start(fleet, monkeypatch), []

@@ -225,12 +225,12 @@ async def test_a_forwarded_proposal_waits_for_a_silent_host(fleet, pause_s, is_k
 
 @pytest.fixture
 def connections(monkeypatch):
-    def run(connection):
-        made.append(connection)
-        return real(connection)
+    def make(*arguments):
+        made.append(Connection(*arguments))
+        return made[-1]
 
-    made, real = [], Connection.run
-    monkeypatch.setattr(Connection, "run", run)
+    made = []
+    monkeypatch.setattr("tests.clients.network.Connection", make)
     return made
 
 

@@ -74,7 +74,7 @@ async def served(folder, machines, monkeypatch, *, is_direct=True):
             await client.query(b"a", b"a")
             tasks.clear()
             yield client, services[0], tasks
-            await until(lambda: not services[0]._running)
+            await until(lambda: not services[0].calls.running)
 
 
 async def outcomes_of_the_script(client):
@@ -92,15 +92,17 @@ async def outcomes_of_the_script(client):
         for _ in range(2):
             await note(client.propose(b"b", data, idempotency_key=b"key " + data))
         await note(client.query(b"a", data.decode()))
+        await note(client.query(b"a", data.decode(), stale=True))
     await note(client.propose(b"b", b"other", idempotency_key=b"key "))
-    await note(client.query(b"a", []))
-    await note(client.query(b"a", 7))
-    await note(client.query(b"a", [b"", None]))
+    for request in ([], 7, [b"", None]):
+        await note(client.query(b"a", request))
+        await note(client.query(b"a", request, stale=True))
     await client.drop_range(b"a")
     for key in (b"a", b"z"):
         await note(client.propose(key, b""))
         await note(client.propose(key, b"", idempotency_key="new"))
         await note(client.query(key, key))
+        await note(client.query(key, key, stale=True))
     return outcomes
 
 
@@ -123,9 +125,27 @@ async def test_usual_calls_get_no_task_and_end_their_admission(tmp_path, machine
         with pytest.raises(Abort):
             await client.propose(b"a", b"abort")
         assert await client.query(b"a", b"a") == 3
+        assert await client.query(b"a", b"a", stale=True) == 3
         assert (tasks, service.admission.running) == ([], 0)
         assert (await client.propose(b"a", b"", idempotency_key="once"))[0] == 2
         assert (len(tasks), service.admission.running) == (1, 0)
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+async def test_a_stale_query_waits_while_the_state_is_replaced(tmp_path, machines, monkeypatch, is_direct):
+    async def ask():
+        answers.append(await client.query(b"a", b"a", stale=True))
+
+    answers = []
+    async with served(tmp_path, machines, monkeypatch, is_direct=is_direct) as (client, service, tasks):
+        group = service._host.group(service.owner_of(Query(b"a", 0, True)))
+        async with trio.open_nursery() as nursery:
+            group.restoring = True
+            nursery.start_soon(ask)
+            await until(lambda: tasks)
+            assert not answers
+            group.restoring = False
+        assert answers == [0]
 
 
 @pytest.mark.parametrize("then", ["repeated", "dropped", "no memory"])
@@ -179,18 +199,19 @@ async def test_a_caller_that_leaves_ends_its_call(tmp_path, monkeypatch, is_dire
         async with connect_cluster([service._host.upper.http_address]) as other:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(other.query, b"a", "wait")
-                await until(lambda: service._running and guard.running)
+                await until(lambda: service.calls.running and guard.running)
                 if leaves == "the connection":
                     monkeypatch.setattr(Connection, "_withdraw", lambda *_: None)
                 nursery.cancel_scope.cancel()
             if leaves == "the call":
-                await until(lambda: not service._running)
-        await until(lambda: not service._running)
+                await until(lambda: not service.calls.running)
+        await until(lambda: not service.calls.running)
         Odd.gate.set()
         assert await client.query(b"a", b"a") == 0
 
 
-async def test_a_slow_query_without_a_turn_is_interrupted_once(tmp_path, monkeypatch):
+@pytest.mark.parametrize("stale", [False, True])
+async def test_a_slow_query_without_a_turn_is_interrupted_once(tmp_path, monkeypatch, stale):
     def query(_machine, request):
         runs.append(request)
         if request == "slow" and not ASKER.get().may_be_slow():
@@ -198,7 +219,7 @@ async def test_a_slow_query_without_a_turn_is_interrupted_once(tmp_path, monkeyp
         return request
 
     async def ask():
-        assert await client.query(b"a", "slow") == "slow"
+        assert await client.query(b"a", "slow", stale=stale) == "slow"
 
     runs = []
     monkeypatch.setattr(Odd, "query", query)
@@ -213,9 +234,10 @@ async def test_a_slow_query_without_a_turn_is_interrupted_once(tmp_path, monkeyp
         assert (runs.count("slow"), turns._holders) == (2, set())
 
 
-async def test_one_pass_builds_no_more_large_answers_than_the_budget_has(tmp_path, monkeypatch):
+@pytest.mark.parametrize("stale", [False, True])
+async def test_one_pass_builds_no_more_large_answers_than_the_budget_has(tmp_path, monkeypatch, stale):
     async def ask():
-        assert len(await client.query(b"a", "large")) == 3 << 20
+        assert len(await client.query(b"a", "large", stale=stale)) == 3 << 20
 
     monkeypatch.setattr(answers, "BUDGET_BYTES", 1 << 20)
     async with served(tmp_path, Odd, monkeypatch) as (client, _, tasks):

@@ -14,7 +14,7 @@ from multiraft.served.results import ResultBudget
 def connection_on(stream, memory):
     visit = SimpleNamespace(stream=SimpleNamespace(socket=SimpleNamespace(fileno=int)), kept=0)
     upgraded = SimpleNamespace(stream=stream, visit=visit, idle_s=600)
-    return Connection(upgraded, SimpleNamespace(request_bytes=1 << 20), memory)
+    return Connection(upgraded, SimpleNamespace(request_bytes=1 << 20, admission=None), memory)
 
 
 def budget(memory):
