@@ -114,7 +114,7 @@ class BaseService(ABC):
             raise TypeError(f"{error}. {OLDER_CLIENTS}") from None
 
     async def decode(self, body: bytes, decoder: Decoder | None = None) -> tuple[Any, int]:
-        if len(body) <= wire.INLINE_BYTES_MAX:
+        if wire.is_quick(body):
             return self.decode_now(body, decoder)
         return await trio.to_thread.run_sync(self.decode_now, body, decoder, limiter=self._decoding)
 

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from multiraft import Abort, NoSuchRange, OutcomeUnknown
+from multiraft.admin import memory
 from multiraft.cluster import connect_cluster
 from multiraft.cluster.machine import answers
 from multiraft.cluster.requests import Propose, ProposeMany, Query, QueryPart
@@ -16,6 +17,7 @@ from multiraft.engine.groups.machine_pool import SlowTurns
 from multiraft.errors import ProposalDropped
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.machines import open_machines
+from multiraft.remote import wire
 from multiraft.remote.failures import Failed
 from multiraft.remote.link import CALLS, Request
 from multiraft.runtime.asker import ASKER, Interrupted
@@ -246,3 +248,32 @@ async def test_one_pass_builds_no_more_large_answers_than_the_budget_has(tmp_pat
                 nursery.start_soon(ask)
         assert tasks, "some were deferred"
         await until(lambda: not answers._budget.get().held)
+
+
+async def test_a_large_request_waits_for_memory_and_only_a_costly_one_for_a_thread(tmp_path, monkeypatch):
+    def decode_now(*arguments):
+        threads.add(threading.current_thread())
+        return real(*arguments)
+
+    async def needs_thread(request):
+        threads.clear()
+        assert await client.query(b"a", request) == 0
+        return threads != {threading.current_thread()}
+
+    threads, large = set(), bytes(wire.QUICK_BYTES_MAX - 100)
+    monkeypatch.setattr(Odd, "query", lambda *_: 0)
+    async with served(tmp_path, Odd, monkeypatch) as (client, service, _):
+        real, running = service.decode_now, service.memory.running
+        monkeypatch.setattr(service, "decode_now", decode_now)
+        assert not await needs_thread(large)
+        assert await needs_thread(large + bytes(100))
+        assert not await needs_thread([bytes(100)] * (wire.QUICK_ITEMS_MAX - 10))
+        assert await needs_thread([bytes(100)] * wire.QUICK_ITEMS_MAX)
+
+        running.ordinary += memory.POOL_BYTES
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(needs_thread, large)
+            await until(lambda: running.waiting)
+            running.ordinary -= memory.POOL_BYTES
+            running.wake()
+        assert not running.used
