@@ -176,6 +176,7 @@ def test_unread_replies_take_bounded_memory(host):
     assert all(replies)
 
 
+@pytest.mark.plain
 def test_calls_of_one_turn_share_a_message_and_need_no_task(host, monkeypatch):
     async def main():
         async with aio.connect([host.address], attempt_s=600) as db:

@@ -9,6 +9,7 @@ from multiraft.cluster.machine.standing import hand_over
 from multiraft.ranges import Abort
 from multiraft.ranges.model.functions import VERSION
 from multiraft.remote import hints, leaders, wire
+from multiraft.remote.link import Link
 from multiraft.served.connection import Connection
 from tests.clients.network import Network, address_of
 from tests.ranges.hosts import FUNCTIONS, add, until
@@ -272,7 +273,7 @@ async def test_a_ping_behind_a_few_calls_is_no_sign_of_a_queue(fleet, monkeypatc
         for _ in range(leaders.QUEUE_MIN - 1):
             nursery.start_soon(db.get, b"h")
         await trio.sleep(0.001)
-        leaders.Link._send_ping(link)
+        Link._send_ping(link)
         await trio.sleep(0.2)
         assert link._remote.attempt_s == leaders.PATIENCE_S_MIN
         stage.network.release(stage.hosts[1])
