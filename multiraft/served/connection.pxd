@@ -6,6 +6,7 @@ from multiraft.remote.frames cimport Frames
 from multiraft.runtime.poller cimport Standby
 
 cdef class Connection:
+    cdef object __weakref__
     cdef public Admission _admission
     cdef public Frames _frames
     cdef public Standby _writer
