@@ -314,6 +314,8 @@ async def test_a_busy_key_that_comes_second_becomes_the_anchor(host, monkeypatch
         tx.call(add, b"z", 1)
 
     anchors, real, keys = [], Attempt.commit, [b"c", b"d", b"e"]
+    async with connect([host.address]) as db:
+        await db.call(add, b"first run", 0)  # a host's first run of a function takes a second commit
     monkeypatch.setattr(Attempt, "commit", commit)
     monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0 if form == "locking" else 3)
     async with connect([host.address]) as db:

@@ -285,6 +285,10 @@ class Snapshots:
         """
         return self.is_taking(group) or group in self._cutting
 
+    def replacing_files(self) -> Iterator[Group]:
+        """Those whose older file may stay beside the newest, until the log stands on that."""
+        return (each for each in self._cutting if each.snapshot_file is not None)
+
     def _is_unsettled(self, group: Group) -> bool:
         return self.is_busy(group) or self.is_held(group) or group.restoring
 
