@@ -31,9 +31,9 @@ from multiraft.ranges.requests.replica import NotHere, reachable
 from multiraft.runtime.poller import Standby
 from multiraft.types import GroupId
 
-TURN_BYTES: Final = 512 << 10
-"""The `Effort` after which a turn of the event loop starts no further glance: a millisecond or two."""
-GLANCE_BYTES: Final = 8 << 10
+TURN_BYTES: Final = 128 << 10
+"""The `Effort` after which a turn of the event loop starts no further glance: about a millisecond."""
+GLANCE_BYTES: Final = 4 << 10
 """What a glance counts for beside its rows."""
 
 Read = Callable[[Effort], object]
