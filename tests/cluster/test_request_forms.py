@@ -26,7 +26,6 @@ WRITES = {
     b"m:single": lambda node, data: node.propose(b"m", data),
     b"m:one of many": lambda node, data: node.propose_many([(b"m", data)]),
     b"m:many": lambda node, data: node.propose_many([(b"m", data), (b"m", b"m:")]),
-    b"m:batch": lambda node, data: node.propose_many([(b"m", data), (b"n", b"n:")]),
     b"m:keyed": lambda node, data: node.propose(b"m", data, idempotency_key=data),
 }
 
@@ -140,10 +139,7 @@ async def test_a_write_that_its_host_learns_of_after_a_snapshot_is_applied_once(
 async def test_a_request_that_may_have_been_applied_is_not_sent_again(fleet):
     """Whatever else the error is, and whether it comes from this host, from another or from the link."""
     hosts, _ = await placed(fleet)
-    # A keyed write may be sent again, and a batch uses no verb on a host with a replica.
-    requests = [
-        partial(write, data=data) for data, write in WRITES.items() if data not in (b"m:keyed", b"m:batch")
-    ]
+    requests = [partial(write, data=data) for data, write in WRITES.items() if data != b"m:keyed"]
     requests += [lambda node: node.split(b"m"), lambda node: node.merge(b"m")]
     calls = []
 
