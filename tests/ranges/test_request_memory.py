@@ -11,7 +11,7 @@ import trio
 from multiraft.kv.serve import Ranges, open_kv
 from multiraft.kv.types import strings
 from multiraft.ranges import Abort, TransactionTooLarge, connect, function, open_database
-from multiraft.ranges.machine import evaluator, execution, loaded
+from multiraft.ranges.machine import evaluator, execution, loaded, paging
 from multiraft.ranges.requests import pacing, partial_reads, previews
 from multiraft.ranges.transactions import attempt, coordinator
 from multiraft.remote import wire
@@ -74,6 +74,7 @@ def small_limits(monkeypatch):
         monkeypatch.setattr(module, "HELD_BYTES", LIMIT // 16)
     monkeypatch.setattr(evaluator, "BYTES_MAX", LIMIT)
     monkeypatch.setattr(loaded, "KEPT_BYTES", LIMIT)
+    monkeypatch.setattr(paging, "EFFORT_BYTES_MAX", LIMIT // 16)
     monkeypatch.setattr(pacing, "ROUND_BYTES", LIMIT // 4)
 
 
