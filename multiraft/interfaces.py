@@ -72,6 +72,9 @@ class Tracer(Protocol):
 class LeaderHook(Protocol):
     """Internal: replaces proposals on the leader, in the host's thread."""
 
+    costly_prefix: bytes
+    """Entries that begin so take far longer than their size shows. On any replica, each ends an `apply`."""
+
     def send_back(self, payloads: list[bytes], before_ms: int, max_bytes: int) -> list[bytes]:
         """Replace writes from before that time by entries that ask their sender to repeat them."""
 
@@ -156,8 +159,6 @@ class StateMachine:
     """
 
     _leader_hook: LeaderHook | None = None
-    _costly_prefix: bytes | None = None
-    """Internal: entries that begin so take far longer than their size shows. Each ends a call of `apply`."""
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply committed proposals in order and return one result for each."""

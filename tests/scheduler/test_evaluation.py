@@ -12,6 +12,8 @@ from tests.scheduler.test_apply_paths import forwarded, send
 class Tripling:
     """A `LeaderHook` that logs each payload three times over."""
 
+    costly_prefix = b"costly"
+
     def __init__(self):
         self.tails, self.discarded = [], 0
 

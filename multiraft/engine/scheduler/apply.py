@@ -630,13 +630,14 @@ def _is_plain(group: Group) -> bool:
 
 
 def _first_costly(group: Group, run: Run) -> Index:
-    """The first new entry with the machine's `_costly_prefix`; 0: none.
+    """The first new entry with the `costly_prefix` of the machine's hook; 0: none.
 
     Pieces are sized by the entries before them. After cheap ones, thousands of these would fit one.
     """
-    prefix = group.machine._costly_prefix
-    if prefix is None:
+    hook = group.machine._leader_hook
+    if hook is None:
         return 0
+    prefix = hook.costly_prefix
     if run.first == run.last:  # the blob ends with its payload
         return run.last if run.blob.startswith(prefix, len(run.blob) - run.size) else 0
     for index, data in enumerate(run.decoded(), run.first):

@@ -16,6 +16,7 @@ from multiraft.ranges.machine.forecast import Forecast, is_predictable
 from multiraft.ranges.machine.loaded import drop_beyond
 from multiraft.ranges.machine.runner import Diverted
 from multiraft.ranges.model.commands import (
+    DELETE_PREFIX,
     FORMAT_EFFECTS,
     Body,
     Command,
@@ -85,6 +86,7 @@ class Evaluator:
         "forecast",
         "until",
     )
+    costly_prefix = DELETE_PREFIX
 
     def __init__(self, machine: RangeMachine) -> None:
         self._machine = machine
