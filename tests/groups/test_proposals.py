@@ -19,6 +19,7 @@ from multiraft.errors import (
     ProposalDropped,
 )
 from multiraft.messages import EntryKind, Run
+from tests.scheduler.bench_host import Answer
 
 
 class Recorder:
@@ -431,3 +432,12 @@ def test_only_what_was_certainly_not_applied_is_handed_back_for_another_group(er
     table.refused(100, LEADERSHIP_CHANGED)
     table.fail_all(error, unknown="stopped")
     assert [getattr(each.told[0], "proposal", None) for each in (refused, under_way)] == [b"0", None]
+
+
+@pytest.mark.parametrize("is_wanted", [True, False])
+def test_a_change_goes_to_the_next_leader_only_while_its_caller_waits(is_wanted):
+    table, answer = ProposalTable(), Answer()
+    table.proposed(Run.of([b"change"], EntryKind.CONF_CHANGE_V2, origin=1, sequence=1), 1, [answer])
+    answer.listening = is_wanted
+    assert table.applied_term(2) is is_wanted
+    assert (len(table.changes), answer.told) == (is_wanted, not is_wanted)

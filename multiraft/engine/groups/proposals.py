@@ -471,10 +471,11 @@ class ProposalTable:
             self._end(outstanding, ProposalDropped(LEADERSHIP_CHANGED))
             return False
         if outstanding.run.kind:
-            self.changes += [
-                QueuedChange(outstanding.run.payloads[0], each, outstanding.tries)
-                for each in outstanding.waiters
-            ]
+            (waiter,) = outstanding.waiters
+            if not listens(waiter):  # by now the reason for the change may be gone
+                self._end(outstanding, ProposalDropped(LEADERSHIP_CHANGED))
+                return False
+            self.changes.append(QueuedChange(outstanding.run.payloads[0], waiter, outstanding.tries))
             return True
         self._queue_again(outstanding)
         return True
