@@ -33,7 +33,7 @@ from multiraft.types import GroupId
 
 TURN_BYTES: Final = 128 << 10
 """The `Effort` after which a turn of the event loop starts no further glance: about a millisecond."""
-GLANCE_BYTES: Final = 4 << 10
+GLANCE_BYTES: Final = 512
 """What a glance counts for beside its rows."""
 
 Read = Callable[[Effort], object]
